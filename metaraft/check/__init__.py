@@ -1,1 +1,1 @@
-"""Checks whether the rows of the metadata agree with each other, for `trilith check`."""
+"""Checks that the metadata rows are consistent with each other, for `trilith check`."""

@@ -1,4 +1,4 @@
-"""Compares the rows of each bucket's snapshots and history with one another, for `trilith check`. Pure reads."""
+"""Checks that the rows of each bucket's snapshots and history are consistent, for `trilith check`. Only reads rows."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -15,18 +15,24 @@ _KINDS = (Kind.PAST, Kind.FORMER, Kind.ENDED, Kind.SNAPSHOT, Kind.LABEL, Kind.KE
 
 
 def wrong_snapshot_rows(rows: Reader, space: int) -> Iterator[str]:
-    """A line for each fault in the snapshots and history of a bucket."""
+    """Yield a message for each inconsistency in the snapshots and the history of any bucket."""
     with_rows = {bucket_id for kind in _KINDS for bucket_id in buckets_with(rows, space, kind)}
     for _, value in rows_below(rows, space_key(space, Kind.BUCKET)):
         bucket = decode_bucket(value)
         if bucket.snapshot or bucket.history_ms or bucket.bucket_id in with_rows:
             with_rows.discard(bucket.bucket_id)
-            yield from (f"the snapshots or history of {bucket.name!r}: {fault}" for fault in _faults(rows, bucket))
-    yield from (f"rows of snapshots of the deleted bucket {bucket_id} are left over" for bucket_id in sorted(with_rows))
+            yield from (
+                f"the metadata of the snapshots or history of bucket {bucket.name!r} is inconsistent: {fault}"
+                for fault in _faults(rows, bucket)
+            )
+    yield from (
+        f"the metadata still has snapshot records of the deleted bucket with id {bucket_id}"
+        for bucket_id in sorted(with_rows)
+    )
 
 
 def buckets_with(rows: Reader, space: int, kind: Kind) -> Iterator[int]:
-    """The ids of the buckets that have rows of this kind. Costs one seek for each."""
+    """Yield the ids of the buckets that have rows of this kind. Costs one seek per bucket."""
     position = start = space_key(space, kind)
     while (row := rows.first(position, successor(start))) is not None:
         yield int.from_bytes(row[0][len(start) : VERSION_HEAD_BYTES])
@@ -37,11 +43,14 @@ def _faults(rows: Reader, bucket: Bucket) -> Iterator[str]:
     snapshots, timeline = snapshots_of(rows, bucket), timeline_of(rows, bucket)
     revisions = [one.revision for one in snapshots]
     if (bucket.snapshot, timeline.snapshots) != (max(revisions, default=0), len(snapshots)):
-        yield f"it names the wrong newest snapshot, or does not count {len(snapshots)} snapshots"
+        yield (
+            f"the bucket has {len(snapshots)} snapshots, but its recorded snapshot count or newest snapshot is "
+            "different"
+        )
     if not _has_labels(rows, bucket, snapshots):
-        yield "the labels are not those of the snapshots"
+        yield "the index of snapshot labels does not match the snapshots"
     if bool(bucket.history_ms) != bool(timeline.eras):
-        yield "the bucket and its timeline disagree on whether the window is on"
+        yield "the bucket's settings and its history records disagree on whether history is enabled"
     faults: Counter[str] = Counter()
     sizes: Counter[bytes] = Counter()
     objects: Counter[bytes] = Counter()
@@ -49,11 +58,13 @@ def _faults(rows: Reader, bucket: Bucket) -> Iterator[str]:
     for row_key, ended, version in _ended_rows(rows, bucket):
         is_indexed = rows.get(listing_key(bucket, row_key, ended)) == row_key
         indexed += is_indexed
-        faults["rows without an ENDED row"] += not is_indexed
-        faults["rows that nothing covers or will free"] += not (
+        faults["preserved records that are missing from the cleanup index"] += not is_indexed
+        faults["preserved records that no snapshot needs and that will never be freed"] += not (
             _is_pending(timeline, ended) or is_shown(rows, revisions, row_key, ended)
         )
-        faults["ended versions that still exist"] += rows.get(prefix(Kind.VERSION) + row_key[1:]) is not None
+        faults["versions that are recorded as both deleted and live"] += (
+            rows.get(prefix(Kind.VERSION) + row_key[1:]) is not None
+        )
         if version is not None and not isinstance(version.body, DeleteMarker):
             for key in {
                 preserved_usage_key(bucket),
@@ -61,11 +72,13 @@ def _faults(rows: Reader, bucket: Bucket) -> Iterator[str]:
             }:
                 sizes[key] += version.size
                 objects[key] += 1
-    faults["ENDED rows without their row"] = sum(1 for _ in _scan(rows, bucket, Kind.ENDED)) - indexed
+    faults["cleanup index entries that point to a missing record"] = (
+        sum(1 for _ in _scan(rows, bucket, Kind.ENDED)) - indexed
+    )
     yield from (f"{what}: {count}" for what, count in faults.items() if count)
     stored = {key: decode_usage(value) for key, value in _scan(rows, bucket, Kind.KEPT)}
     if stored != {key: Usage(sizes[key], objects[key]) for key in objects}:
-        yield "the sums of the space that it holds are wrong"
+        yield "the recorded space usage of the snapshots does not match their preserved versions"
 
 
 def _has_labels(rows: Reader, bucket: Bucket, snapshots: list[Snapshot]) -> bool:
@@ -74,13 +87,16 @@ def _has_labels(rows: Reader, bucket: Bucket, snapshots: list[Snapshot]) -> bool
 
 
 def _is_pending(timeline: Timeline, ended: int) -> bool:
-    """Whether trimming will examine the rows that ended at this revision."""
+    """Return whether trimming will still examine the rows that were preserved at the revision `ended`."""
     after, through = timeline.sweep or (0, 0)
     return after < ended <= through or (bool(timeline.eras) and ended > timeline.floor)
 
 
 def _ended_rows(rows: Reader, bucket: Bucket) -> Iterator[tuple[bytes, int, Version | None]]:
-    """The key and the end of each PAST row and FORMER row, and the version of a PAST row."""
+    """Yield (row key, revision that wrote the row, version) for each preserved row of a bucket.
+
+    The version is None for a row that preserves only attributes (`FORMER`).
+    """
     for row_key, value in _scan(rows, bucket, Kind.PAST):
         version = decode_version(value)
         yield row_key, version.ended, version

@@ -1,4 +1,8 @@
-"""Compares the rows of single features with the rows that they name and count, for `trilith check`. Pure reads."""
+"""Checks the rows of individual features, such as backups and replication, against the rows that they reference and
+count.
+
+This is part of `trilith check`, and only reads rows.
+"""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -34,15 +38,16 @@ _SPACE_BYTES = len(space_key(0))
 
 
 def wrong_rewrites(rows: Reader, space: int) -> Iterator[str]:
-    """Describe each queued version or draft that does not exist, and each wrong sum of a bucket."""
+    """Yield a message for each entry of the rewrite queue whose version or draft is missing, and for each wrong total
+    of a bucket."""
     differences: Counter[tuple[int, str]] = Counter()
     for key, value in rows_below(rows, space_key(space, Kind.REWRITE)):
         queued, bucket_id = decode_queued(value), int.from_bytes(key[_SPACE_BYTES:VERSION_HEAD_BYTES])
-        name = f"{object_key_of(key)!r} in bucket {bucket_id}"
+        name = f"{object_key_of(key)!r} in the bucket with id {bucket_id}"
         if stored_version(rows, key) is None:
-            yield f"a version of {name} waits for a rewrite, but does not exist"
+            yield f"a version of {name} is queued for a rewrite, but does not exist"
         if queued.draft is not None and rows.get(assembly_key(space, queued.draft.upload_id)) is None:
-            yield f"the draft of a rewrite of {name} has no ASSEMBLY row"
+            yield f"the unfinished rewrite of {name} is missing the metadata record of its parts (ASSEMBLY row)"
         counted = (1, queued.size, 0 if queued.draft is None else queued.draft.staged_bytes, bool(queued.error))
         differences.update({(bucket_id, one): count for one, count in zip(_SUMS, counted, strict=True)})
     for key, value in rows_below(rows, space_key(space, Kind.REWRITE_PROGRESS)):
@@ -50,17 +55,18 @@ def wrong_rewrites(rows: Reader, space: int) -> Iterator[str]:
         differences.subtract({(int.from_bytes(key[_SPACE_BYTES:]), one): getattr(progress, one) for one in _SUMS})
     for (bucket_id, one), difference in sorted(differences.items()):
         if difference:
-            yield f"the sum `{one}` over the rewrites of bucket {bucket_id} is off by {-difference:+}"
+            yield f"the rewrite progress counter `{one}` of the bucket with id {bucket_id} is off by {-difference:+}"
 
 
 def wrong_backups(rows: Reader, space: int) -> Iterator[str]:
-    """A sentence for each record of backups that is wrong, and for each hold of a full run that was not kept."""
+    """Yield a message for each inconsistent backup record, and for each running full backup that needs a chunk which is
+    marked as garbage."""
     for record in all_backups(rows, space):
         name, run = record.destination, without_abandoned(record, state_of(rows)).running
         if rows.get(backup_key(space, name)) is None or (record.failed is None) != (record.failures == 0):
-            yield f"the record of backups to {name!r} has a wrong key or a wrong count of failures"
+            yield f"the record of the backups to {name!r} is stored under the wrong key, or has a wrong failure count"
         if run is not None and run.full and _has_garbage_since(rows, space, run.revision):
-            yield f"the backup to {name!r} holds a chunk that is marked as garbage"
+            yield f"the running backup to {name!r} needs a chunk that is already marked for garbage collection"
 
 
 def _has_garbage_since(rows: Reader, space: int, revision: int) -> bool:
@@ -70,9 +76,9 @@ def _has_garbage_since(rows: Reader, space: int, revision: int) -> bool:
 
 
 def wrong_classes(rows: Reader, space: int) -> Iterator[str]:
-    """A line for each storage class whose counts differ from its versions and uploads."""
+    """Yield a message for each storage class whose counters do not match its versions and uploads."""
     defined = {one.storage_class: (one.bytes, one.objects, one.uploads) for one in all_classes(rows).values()}
-    if not defined:  # spares clusters without classes a pass over all versions
+    if not defined:  # avoids scanning all versions in a cluster without storage classes
         return
     size, objects, uploads = (Counter[StorageClass | None]() for _ in range(3))
     for _, value in chain(*(rows_below(rows, space_key(space, kind)) for kind in (Kind.VERSION, Kind.PAST))):
@@ -82,11 +88,15 @@ def wrong_classes(rows: Reader, space: int) -> Iterator[str]:
     uploads.update(decode_upload(value).storage_class for _, value in rows_below(rows, space_key(space, Kind.UPLOAD)))
     for one in filter(None, dict.fromkeys((*defined, *objects, *uploads))):
         if (found := (size[one], objects[one], uploads[one])) != defined.get(one):
-            yield f"the class {one.name} has (bytes, versions, uploads) {found}, but counts {defined.get(one)}"
+            yield (
+                f"the storage class {one.name} has (bytes, versions, uploads) = {found}, "
+                f"but its counters show {defined.get(one)}"
+            )
 
 
 def wrong_inventory_rows(rows: Reader, space: int) -> Iterator[str]:
-    """A sentence for each row of an inventory that is missing or left over, by the other rows and the buckets."""
+    """Yield a message for each inventory row that is missing or orphaned, judging by the buckets and their
+    inventories."""
     expected = set()
     for bucket in [decode_bucket(value) for _, value in rows_below(rows, space_key(space, Kind.BUCKET))]:
         for one in inventories_of(rows, bucket):
@@ -98,11 +108,14 @@ def wrong_inventory_rows(rows: Reader, space: int) -> Iterator[str]:
     kinds = (Kind.INVENTORY, Kind.INVENTORY_DUE, Kind.REPORT_FILE)
     found = {key for kind in kinds for key, _ in rows_below(rows, space_key(space, kind))}
     for key in sorted(expected ^ found):
-        yield f"the {Kind(key[0]).name} row {key[1:].hex()} is {'left over' if key in found else 'missing'}"
+        yield (
+            f"the inventory metadata row {Kind(key[0]).name} {key[1:].hex()} is "
+            f"{'orphaned' if key in found else 'missing'}"
+        )
 
 
 def wrong_backlogs(rows: Reader, space: int) -> Iterator[str]:
-    """A line for each link of replication whose backlog disagrees with its counters or its versions."""
+    """Yield a message for each replication link whose backlog does not match its counters or the bucket's versions."""
     for link in stored.all_links(rows, space):
         if link.removed:
             continue
@@ -116,23 +129,27 @@ def wrong_backlogs(rows: Reader, space: int) -> Iterator[str]:
         express = stored.backlog_key(space, link.link_id, b"e")
         for row_key, _ in rows_below(rows, express):
             stray += stored.next_waiting(rows, space, link.link_id, row_key[len(express) : -1].decode()) is None
-        name = f"the backlog of {link.bucket} for the target {link.target}"
+        name = f"the replication backlog of the bucket {link.bucket} for the target {link.target}"
         if (waiting, size, failed) != (link.waiting, link.waiting_bytes, link.failed):
-            counted = f"{link.waiting}, {link.waiting_bytes} and {link.failed}"
-            yield f"{name} has {waiting} versions, {size} bytes and {failed} failures, but counts {counted}"
+            counted = f"{link.waiting} versions, {link.waiting_bytes} bytes and {link.failed} failures"
+            yield f"{name} has {waiting} versions, {size} bytes and {failed} failures, but its counters show {counted}"
         if stray:
-            yield f"{name} has {stray} rows without a version or a date"
+            yield f"{name} has {stray} entries that refer to a missing version or are missing from its date index"
 
 
 def wrong_shares(rows: Reader) -> Iterator[str]:
-    """A line for each two stewards that could work on the same key."""
+    """Yield a message for each pair of stewards that could work on the same key, because their shares of the work
+    overlap."""
     for one, other in combinations(shares_of(rows).held, 2):
         if one.share.slices & other.share.slices or one.share.epoch == other.share.epoch:
-            yield f"{one.holder} and {other.holder} have a slice or an epoch in common"
+            yield (
+                f"the stewards {one.holder} and {other.holder} have overlapping work assignments, "
+                "or the same fencing epoch"
+            )
 
 
 def wrong_id_rows(rows: Reader, space: int) -> Iterator[str]:
-    """Describes the GIVEN_ID rows that are missing or left over, by the versions that they lead to."""
+    """Yield messages with the number of missing and of orphaned rows in the index of version ids (GIVEN_ID rows)."""
     needed = found = 0
     for kind in (Kind.VERSION, Kind.PAST):
         for row_key, value in rows_below(rows, space_key(space, kind)):
@@ -140,6 +157,6 @@ def wrong_id_rows(rows: Reader, space: int) -> Iterator[str]:
                 needed += 1
                 found += rows.get(key) is not None
     if found < needed:
-        yield f"versions that cannot be found by their ids: {needed - found}"
+        yield f"object versions that cannot be found by their version id: {needed - found}"
     if extra := sum(1 for _ in rows_below(rows, space_key(space, Kind.GIVEN_ID))) - found:
-        yield f"ids without a version: {extra}"
+        yield f"entries in the index of version ids whose version does not exist: {extra}"

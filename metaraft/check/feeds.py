@@ -1,4 +1,4 @@
-"""Checks that the rows of change feeds agree. Pure reads."""
+"""Checks that the rows of change feeds are consistent. Only reads rows."""
 
 from collections.abc import Iterator
 
@@ -10,7 +10,7 @@ from metaraft.rows.schema import Kind, Reader, space_key
 
 
 def wrong_feed_rows(rows: Reader, space: int) -> Iterator[str]:
-    """What is wrong with the rows of feeds, by the rules in `metaraft.state.feed`."""
+    """Yield a message for each violation of the rules in `metaraft.state.feed` by the rows of change feeds."""
     feeds = {feed.bucket_id: feed for feed in feeds_from(rows, space)}
     start = space_key(space, Kind.BUCKET)
     buckets = {(row := decode_bucket(value)).bucket_id: row.feed for _, value in rows_below(rows, start)}
@@ -18,29 +18,32 @@ def wrong_feed_rows(rows: Reader, space: int) -> Iterator[str]:
         expected = "deleted" if bucket_id not in buckets else "on" if buckets[bucket_id] else "off"
         state = feeds[bucket_id].state if bucket_id in feeds else "missing"
         if state != expected and (state, expected) != ("off", "deleted"):
-            yield f"the feed of bucket {bucket_id} is {state}, not {expected}"
+            yield f"the change feed of the bucket with id {bucket_id} is {state}, but should be {expected}"
     for kind in (Kind.CHANGE, Kind.SUBSCRIPTION):
         for bucket_id in buckets_with(rows, space, kind):
             if bucket_id not in feeds:
-                yield f"the {kind.name} rows of bucket {bucket_id} are left over"
+                yield f"the metadata has {kind.name} rows for the bucket with id {bucket_id}, which has no change feed"
     for feed in feeds.values():
-        yield from (f"the feed of bucket {feed.bucket_id} {fault}" for fault in feed_faults(rows, space, feed))
+        yield from (
+            f"the change feed of the bucket with id {feed.bucket_id} {fault}"
+            for fault in feed_faults(rows, space, feed)
+        )
 
 
 def feed_faults(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
-    """What is wrong with the changes and subscriptions of one feed."""
+    """Yield a phrase for each inconsistency in the changes and subscriptions of one feed."""
     subscriptions = subscriptions_of(rows, space, feed.bucket_id)
     if feed.state != "deleted" and (feed.state == "on") != (feed.switched or feed.edges or bool(subscriptions)):
-        yield f"is {feed.state} with {len(subscriptions)} subscriptions"
+        yield f"is {feed.state}, which does not match its settings and its {len(subscriptions)} subscriptions"
     for one in subscriptions:
         if one.progress.cursor < feed.floor:
-            yield f"lacks changes that its subscription {one.name} needs"
+            yield f"is missing changes that its subscription {one.name} has not received yet"
     expected = None
     for key, value in changes_after(rows, space, feed.bucket_id, 0):
         change = decode_change(value)
         if expected not in (None, (change.number, change.offset)):
-            yield f"lacks a change before revision {change.revision}"
+            yield f"is missing a change before revision {change.revision}"
             return
         expected = change.number + 1, change.offset + len(key) + len(value)
     if expected not in (None, (feed.changes, feed.bytes)):
-        yield "lacks its newest change"
+        yield "is missing its newest change"

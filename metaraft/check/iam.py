@@ -1,6 +1,7 @@
-"""Checks that the rows of access control in a snapshot are consistent. Pure reads.
+"""Checks that the IAM rows in a snapshot of the metadata are consistent. Only reads rows.
 
-Each entity and access key must have its rows for names, members, uses and documents. No other such rows may exist.
+Each entity and access key must have its index rows for names, members and policy uses, and its policy documents. No
+other such rows may exist.
 """
 
 from collections import Counter
@@ -37,7 +38,7 @@ _ENTITIES: dict[Kind, Callable[[bytes], AnyEntity]] = {
     Kind.GROUP: decode_group,
     Kind.ROLE: decode_role,
     Kind.POLICY: decode_policy,
-    Kind.PROFILE: decode_profile,  # after the roles, which profiles name
+    Kind.PROFILE: decode_profile,  # must come after ROLE, because profiles refer to roles
 }
 INDEX_KINDS = (
     Kind.USER_ID,
@@ -49,23 +50,23 @@ INDEX_KINDS = (
     Kind.POLICY_USE,
 )
 _REMOVED = msgspec.msgpack.encode("")
-"""Value of a USER_ID row whose user was removed."""
+"""The value of a USER_ID row whose user was removed."""
 
 _encode = msgspec.msgpack.encode
 
 
 def wrong_access_rows(rows: Reader) -> Iterator[str]:
-    """Describes each row that is missing, wrong, or belongs to nothing."""
+    """Yield a message for each IAM row that is missing, wrong or orphaned."""
     return _expected(rows).differences(rows)
 
 
 def all_entities(rows: Reader) -> Iterator[AnyEntity]:
-    """The users, groups, roles, policies and instance profiles."""
+    """Return an iterator over all users, groups, roles, policies and instance profiles."""
     return (decode(value) for kind, decode in _ENTITIES.items() for _, value in rows_below(rows, prefix(kind)))
 
 
 def index_rows(rows: Reader) -> dict[bytes, bytes]:
-    """The rows of `INDEX_KINDS` that follow from the entities and access keys."""
+    """Compute the index rows (`INDEX_KINDS`) that should exist for the stored entities and access keys."""
     return _expected(rows).rows
 
 
@@ -80,7 +81,7 @@ def _expected(rows: Reader) -> "_Expected":
 
 
 class _Expected:
-    """The rows that follow from entities and access keys."""
+    """Collects the index rows that should exist for a set of IAM entities and access keys."""
 
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
@@ -92,7 +93,7 @@ class _Expected:
         self._role_ids: dict[tuple[str, str], str] = {}
 
     def add(self, entity: AnyEntity) -> None:
-        """Add the rows of an entity."""
+        """Add the index rows that should exist for an entity."""
         if isinstance(entity, User):
             self.rows[user_id_key(entity.canonical_id)] = _encode(entity.name)
             if entity.email:
@@ -126,24 +127,33 @@ class _Expected:
         self._uses[policy_id, boundary] += 1
 
     def differences(self, rows: Reader) -> Iterator[str]:
-        """Describe each difference between the stored rows and the expected rows."""
+        """Yield a message for each difference between the stored rows and the expected rows."""
         stored = {key: value for kind in INDEX_KINDS for key, value in rows_below(rows, prefix(kind))}
         for key in sorted(stored.keys() | self.rows.keys()):
             found, right = stored.get(key), self.rows.get(key)
             if found != right and not (right is None and key[0] == Kind.USER_ID and found == _REMOVED):
-                what = "is missing" if found is None else "is wrong" if right is not None else "belongs to nothing"
+                what = (
+                    "is missing"
+                    if found is None
+                    else "has the wrong value"
+                    if right is not None
+                    else "is orphaned: nothing refers to it"
+                )
                 yield _describe(key, what)
         documents = {key for key, _ in rows_below(rows, prefix(Kind.POLICY_DOCUMENT))}
         for key in sorted(documents ^ self._documents):
-            yield _describe(key, "belongs to nothing" if key in documents else "is missing")
+            yield _describe(key, "is orphaned: nothing refers to it" if key in documents else "is missing")
         for key, _ in rows_below(rows, prefix(Kind.INLINE_POLICY)):
             if key[: key.index(b"\x00", 1) + 1] not in self._inline:
-                yield _describe(key, "belongs to nothing")
+                yield _describe(key, "is orphaned: nothing refers to it")
         for policy in self._policies:
             uses = self._uses[policy.policy_id, False], self._uses[policy.policy_id, True]
             if (policy.attachments, policy.boundaries) != uses:
-                yield f"the policy {policy.policy_id} does not count its uses, which are {uses}"
+                yield (
+                    f"the usage counters of the IAM policy {policy.policy_id} are wrong: (attachments, "
+                    f"permissions boundaries) should be {uses}"
+                )
 
 
 def _describe(key: bytes, what: str) -> str:
-    return f"the row {Kind(key[0]).name} {key[1:].hex()} {what}"
+    return f"the IAM metadata row {Kind(key[0]).name} {key[1:].hex()} {what}"

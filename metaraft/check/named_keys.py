@@ -1,6 +1,6 @@
-"""Compares the use counts of named keys with the rows that they count, and finds what a removed key has wrapped.
+"""Checks the use counts of named encryption keys, and finds the objects whose named key has been removed.
 
-Pure reads of a snapshot.
+Only reads the rows of a metadata snapshot.
 """
 
 from collections import Counter
@@ -13,13 +13,14 @@ from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys, object_in
 from metaraft.rows.schema import Kind, Reader, space_key
 
 KEYLESS_NAMED_MAX = 100_000
-"""The most versions and uploads that the result lists."""
+"""The maximum number of versions and uploads with a missing key that the result lists."""
 
 _COUNTS = ("versions", "uploads", "held", "retained")
 
 
 def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
-    """Count all uses again."""
+    """Recount the uses of all named keys. Returns the stored counts that are wrong, and the objects whose key is
+    missing."""
     listed = list(listed_keys(rows))
     keys = {one.name: one.key for one in listed if one.key is not None}
     uses = {(one.name, use.key_id, use.version): use for one in listed for use in one.uses}
@@ -40,7 +41,8 @@ def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
         if stored[count] != found[count]:
             name, _, number, what = count
             findings.wrong.append(
-                f"version {number} of the key {name} counts {stored[count]} {what}, not {found[count]}"
+                f"version {number} of the encryption key {name} has a wrong use count for '{what}': "
+                f"{stored[count]} recorded, {found[count]} found"
             )
     return findings
 
@@ -52,7 +54,10 @@ def _encryptable(rows: Reader, space: int) -> Iterator[tuple[bytes, Version | Up
 
 
 def _counted_as(row: Version | Upload, until_ms: int) -> Iterator[str]:
-    """A retention that ends after `until_ms` is not counted, so that it shows as a difference."""
+    """Yield the names of the use counters that a version or an upload contributes to.
+
+    A retention that ends after the recorded `until_ms` is not counted, so that the check reports it as a mismatch.
+    """
     if isinstance(row, Upload):
         yield "uploads"
         return

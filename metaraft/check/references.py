@@ -1,12 +1,14 @@
-"""Compares the reference counts and usage counters of a snapshot with the rows that they count. Pure reads.
+"""Checks the reference counts and usage counters in a metadata snapshot against the rows that they count. Only reads
+rows.
 
-A snapshot has the rows of one log index, so a difference is always a fault and never a change in progress. Three kinds
-of rows reference chunks: versions (ended or not), parts (of uploads, objects and drafts), and trash rows. A trash row
-keeps its references until the steward removes them. A stripe that has references references each of its fragments once.
+A snapshot has the rows of one log index, so a difference is always an error and never a change in progress. Three kinds
+of rows reference chunks: versions (live or preserved), parts (of uploads, objects and rewrite drafts), and trash rows.
+A trash row keeps its references until the steward removes them. A referenced stripe references each of its fragments
+once.
 
-Memory does not grow with the number of chunks. The first bytes of a chunk's id select a group, and the next bytes,
+Memory use does not grow with the number of chunks. The first bytes of a chunk's id select a group, and the next bytes,
 which are a hash, are the chunk's weight. In each group, the sum of count times weight over the chunk rows must equal
-the sum of the weights over all references. Only in groups where the sums differ are the chunks counted one by one, a
+the sum of the weights over all references. The chunks are counted individually only in groups where the sums differ, a
 few groups at a time.
 """
 
@@ -54,10 +56,12 @@ from metaraft.rows.schema import (
 )
 
 NAMED_MAX = 100_000
-"""The most wrong chunks that the result lists (some 20 MB). The result still counts all of them."""
+"""The maximum number of chunks with a wrong reference count that the result lists (about 20 MB). The result still
+counts all of them."""
 
 _AT_ONCE_MAX = 1_000_000
-"""Chunks that are counted one by one in one pass over the rows (some 200 MB)."""
+"""The maximum number of chunks whose references are counted individually in one pass over the rows (about 200 MB of
+memory)."""
 
 _GROUP_BYTES = SCHEME_BYTES + 2
 _WEIGHT_BYTES = 8
@@ -65,7 +69,8 @@ _SPACE_BYTES = len(space_key(0))
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
-    """Compare all counters of a space."""
+    """Recompute all reference counts, usage counters and indexes of a space, and return those whose stored values are
+    wrong."""
     usage = _UsageSums()
     sums: Counter[bytes] = Counter()
     for place in _references(rows, space, usage):
@@ -103,7 +108,10 @@ def _wrong_lifecycle_rows(rows: Reader, space: int) -> Iterator[str]:
     for kind in (Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN):
         found = {int.from_bytes(key[_SPACE_BYTES:]) for key, _ in rows_below(rows, space_key(space, kind))}
         for bucket_id in sorted(expected ^ found):
-            yield f"the {kind.name} row of bucket {bucket_id} is {'left over' if bucket_id in found else 'missing'}"
+            yield (
+                f"the lifecycle metadata row {kind.name} of the bucket with id {bucket_id} is "
+                f"{'orphaned' if bucket_id in found else 'missing'}"
+            )
 
 
 def _weight(place: bytes) -> int:
@@ -111,7 +119,7 @@ def _weight(place: bytes) -> int:
 
 
 def _count_each(rows: Reader, space: int, groups: frozenset[bytes]) -> Iterator[ChunkCount]:
-    """The chunks of these groups with wrong counts."""
+    """Count the references of each chunk in these groups, and yield the chunks whose stored count is wrong."""
     found = Counter(place for place in _references(rows, space) if place[:_GROUP_BYTES] in groups)
     stored = {place: count for place, count in _counts(rows, space) if place[:_GROUP_BYTES] in groups}
     for place in sorted(found.keys() | stored.keys()):
@@ -128,7 +136,8 @@ def _scan(rows: Reader, space: int, kind: Kind) -> Iterator[tuple[bytes, bytes]]
 
 
 def _counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
-    """Scheme and id of each chunk, as in its row's key, and its reference count. So also for stripes and fragments."""
+    """Yield the scheme and id, encoded as in the row key, and the stored reference count of each chunk, fragment and
+    stripe."""
     for key, value in _scan(rows, space, Kind.CHUNK):
         yield key[_SPACE_BYTES:], decode_chunk(value).count
     for key, value in _scan(rows, space, Kind.STRIPE):
@@ -136,7 +145,8 @@ def _counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
 
 
 def _references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
-    """Scheme and id of the chunk of each reference. The versions are added to `usage`."""
+    """Yield the encoded scheme and id of the referenced chunk, once for each reference. Also add the live versions to
+    `usage`."""
     for key, value in chain(_scan(rows, space, Kind.VERSION), _scan(rows, space, Kind.PAST)):
         version = decode_version(value)
         if usage is not None and key[0] == Kind.VERSION:
@@ -151,7 +161,7 @@ def _references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> 
         yield from _chunks(decode_trash(value).parts)
     for key, value in _scan(rows, space, Kind.PART_CHUNKS):
         head = rows.get(bytes([Kind.PART]) + key[1:])
-        assert head is not None, "a part's references have a head"
+        assert head is not None, "every PART_CHUNKS row must have a matching PART row"
         scheme = scheme_bytes(decode_part_head(head).scheme)
         for ref in decode_part_chunks(value):
             yield scheme + ref.chunk_id
@@ -165,14 +175,15 @@ def _chunks(parts: Iterable[Part]) -> Iterator[bytes]:
 
 
 class _UsageSums:
-    """The usage of buckets and owners, summed over versions."""
+    """Adds up the usage of buckets and owners from their versions, for comparison with the stored counters."""
 
     def __init__(self) -> None:
         self._sums: dict[tuple[bytes, str], list[int]] = {}  # bytes and objects, by bucket and owner
-        self._saved: Counter[int | None] = Counter()  # by bucket id; None stands for all buckets
+        # Bytes that compression saves, by bucket id; the key None has the total of all buckets.
+        self._saved: Counter[int | None] = Counter()
 
     def add(self, key: bytes, version: Version) -> None:
-        """Add a version with its row's key."""
+        """Add a version to the totals. `key` is the key of the version's row."""
         if not isinstance(version.body, DeleteMarker):
             total = self._sums.setdefault((key[1:VERSION_HEAD_BYTES], version.owner), [0, 0])
             total[0] += version.size
@@ -181,16 +192,21 @@ class _UsageSums:
             self._saved.update({int.from_bytes(key[_SPACE_BYTES:VERSION_HEAD_BYTES]): saved_bytes, None: saved_bytes})
 
     def wrong_savings(self, rows: Reader, space: int) -> Iterator[str]:
-        """Describe each SAVING row that differs from the sums."""
+        """Yield a message for each stored count of compression savings that differs from the computed total."""
         errors = Counter({key: decode_usage(value).bytes for key, value in _scan(rows, space, Kind.SAVING)})
         errors.subtract({saving_key(space, bucket_id): saved for bucket_id, saved in self._saved.items()})
         for key, error in sorted(errors.items()):
             if error:
-                name = "all buckets" if key == saving_key(space) else f"bucket {int.from_bytes(key[_SPACE_BYTES:])}"
-                yield f"the count of the bytes that compression saves in {name} is off by {error:+}"
+                name = (
+                    "all buckets"
+                    if key == saving_key(space)
+                    else f"the bucket with id {int.from_bytes(key[_SPACE_BYTES:])}"
+                )
+                yield f"the counter of the bytes saved by compression in {name} is off by {error:+}"
 
     def differences(self, rows: Reader, space: int) -> Iterator[UsageCount]:
-        """The usage rows that differ from the sums. A usage of 0 has no row."""
+        """Yield each usage counter of a bucket or an owner that differs from the computed total. A missing row means a
+        usage of 0."""
         sizes: Counter[bytes] = Counter()
         objects: Counter[bytes] = Counter()
         for (bucket, owner), (size, count) in self._sums.items():

@@ -1,1 +1,1 @@
-"""Row format (keys, checksums) and its two stores, LMDB and memory."""
+"""The format of the metadata rows (keys and checksums), and the two stores for them: LMDB and memory."""

@@ -1,4 +1,4 @@
-"""Rows of access control: their keys, and lookups that queries and commands share. Pure reads.
+"""The keys of the IAM rows, and the lookups that queries and commands share. Only reads rows.
 
 Users are found by their names, which are unique in the cluster. Groups, roles and policies are found by their names in
 an account, or by their unique ids. A name or id from a client may have any length, so a lookup first checks that it
@@ -16,7 +16,7 @@ from metaraft.rows.schema import Kind, Reader, successor, user_id_key, user_key
 from metaraft.rows.spellings import stored_name
 
 NAME_BYTES_MAX = 255
-"""Limit of a name or id in the key of a row. No valid name or id is longer."""
+"""The maximum length of a name or id in the key of a row. No valid name or id is longer."""
 
 type AnyEntity = User | Group | Role | ManagedPolicy | InstanceProfile
 
@@ -59,17 +59,17 @@ _decode_counts = msgspec.msgpack.Decoder(AccountCounts).decode
 
 
 def entity_key(kind: EntityKind, entity_id: str) -> bytes:
-    """Key of a group, role or policy."""
+    """Return the row key of a group, role, policy or instance profile."""
     return bytes([_ROWS[kind][0]]) + entity_id.encode()
 
 
 def names_key(kind: EntityKind, account: str) -> bytes:
-    """Prefix of the rows with the names of an account's entities of one kind."""
+    """Return the key prefix of the rows that map the names of an account's entities of one kind to their ids."""
     return bytes([Kind.ENTITY_NAME]) + account.encode() + b"\x00" + _LETTERS[kind]
 
 
 def name_key(entity: Entity) -> bytes:
-    """Key of the row with an entity's id."""
+    """Return the key of the row that maps an entity's name to its id."""
     return names_key(entity.kind, entity.account) + entity.name.encode()
 
 
@@ -78,27 +78,28 @@ def account_key(account: str) -> bytes:
 
 
 def members_key(entity_id: str) -> bytes:
-    """Prefix of the rows that list a group's users, or a role's instance profiles."""
+    """Return the key prefix of the rows that list a group's users, or a role's instance profiles."""
     return bytes([Kind.MEMBER]) + entity_id.encode() + b"\x00"
 
 
 def uses_key(policy_id: str, *, boundary: bool) -> bytes:
-    """Prefix of the rows that list the identities with this policy attached, or with it as their `boundary`."""
+    """Return the key prefix of the rows that list the identities that have this policy attached, or have it as their
+    permissions `boundary`."""
     return bytes([Kind.POLICY_USE]) + policy_id.encode() + (b"\x00b" if boundary else b"\x00a")
 
 
 def use_key(policy_id: str, identity: Identity, *, boundary: bool) -> bytes:
-    """Key of one use of a policy."""
+    """Return the key of the row that records that an identity uses a policy."""
     return uses_key(policy_id, boundary=boundary) + _LETTERS[kind_of(identity)] + id_of(identity).encode()
 
 
 def inline_key(identity: Identity) -> bytes:
-    """Prefix of the keys of an identity's inline policies; their names follow."""
+    """Return the key prefix of an identity's inline policies. The policy's name follows the prefix."""
     return bytes([Kind.INLINE_POLICY]) + _LETTERS[kind_of(identity)] + id_of(identity).encode() + b"\x00"
 
 
 def document_key(policy_id: str, number: int) -> bytes:
-    """Key of the document of a managed policy's version."""
+    """Return the row key of the document of one version of a managed policy."""
     return bytes([Kind.POLICY_DOCUMENT]) + policy_id.encode() + b"\x00" + _NUMBER.pack(number)
 
 
@@ -120,7 +121,7 @@ def kind_of(entity: AnyEntity) -> EntityKind:
 
 
 def id_of(entity: AnyEntity) -> str:
-    """The unique id."""
+    """Return the unique id of an IAM entity."""
     match entity:
         case User():
             return entity.canonical_id
@@ -135,24 +136,26 @@ def id_of(entity: AnyEntity) -> str:
 
 
 def account_of(entity: AnyEntity) -> str:
-    """Canonical id of the account that the entity is in."""
+    """Return the canonical id of the account that an entity belongs to."""
     return entity.owner if isinstance(entity, User) else entity.account
 
 
 def entity_of(entity: AnyEntity) -> Entity:
-    """The `Entity` that names this user, group, role or policy."""
+    """Return the `Entity` (kind, account and name) that refers to a user, group, role, policy or instance profile."""
     return Entity(kind_of(entity), account_of(entity), entity.name)
 
 
 def is_possible(*names: str) -> bool:
-    """Whether names or ids can be in the key of a row."""
+    """Return whether all these names or ids fit in a row key: they are not empty or too long, and contain no NUL."""
     return all("\x00" not in name and 0 < len(name.encode()) <= NAME_BYTES_MAX for name in names)
 
 
 def find_entity(rows: Reader, entity: Entity, level: int) -> AnyEntity | None:
-    """The entity with that name, at a feature level. A root user is found only if `entity.account` is empty.
+    """Return the stored IAM entity that `entity` refers to, or None. A root user is found only if `entity.account` is
+    empty.
 
-    Letter case counts without an account, and for a managed policy: that is named by its ARN, which conditions compare.
+    Whether names are case-insensitive depends on the feature `level`. A lookup without an account is always
+    case-sensitive. So is the lookup of a managed policy, because its name is part of its ARN, which conditions compare.
     """
     if entity.kind != "policy" and is_possible(entity.account, entity.name):
         name = stored_name(rows, names_key(entity.kind, entity.account), entity.name, level)
@@ -166,7 +169,7 @@ def find_entity(rows: Reader, entity: Entity, level: int) -> AnyEntity | None:
 
 
 def entity_by_id(rows: Reader, kind: EntityKind, entity_id: str) -> AnyEntity | None:
-    """The entity with that unique id."""
+    """Return the IAM entity with this unique id, or None."""
     if not is_possible(entity_id):
         return None
     if kind == "user":
@@ -178,21 +181,21 @@ def entity_by_id(rows: Reader, kind: EntityKind, entity_id: str) -> AnyEntity | 
 
 
 def policy_by_id(rows: Reader, policy_id: str) -> ManagedPolicy:
-    """A managed policy that a row names."""
+    """Return the managed policy with this id. The policy must exist."""
     policy = entity_by_id(rows, "policy", policy_id)
     assert isinstance(policy, ManagedPolicy), "a policy in use exists"
     return policy
 
 
 def group_by_id(rows: Reader, group_id: str) -> Group:
-    """A group that a row names."""
+    """Return the group with this id. The group must exist."""
     group = entity_by_id(rows, "group", group_id)
     assert isinstance(group, Group), "a group with members exists"
     return group
 
 
 def user_of(rows: Reader, place: bytes) -> Identity:
-    """The user, group or role that the end of a POLICY_USE key names."""
+    """Return the user, group or role that uses a policy, given the suffix of the key of its POLICY_USE row."""
     found = entity_by_id(rows, _KINDS[place[:1]], place[1:].decode())
     assert found is not None, "what uses a policy exists"
     assert isinstance(found, User | Group | Role), "only an identity has policies"
@@ -200,20 +203,20 @@ def user_of(rows: Reader, place: bytes) -> Identity:
 
 
 def document_of(rows: Reader, policy_id: str, number: int) -> str:
-    """The document of a managed policy's version, which exists."""
+    """Return the document of one version of a managed policy. The version must exist."""
     document = rows.get(document_key(policy_id, number))
     assert document is not None, "a version of a policy has a document"
     return document.decode()
 
 
 def inline_policies(rows: Reader, identity: Identity) -> Iterator[tuple[str, str]]:
-    """Name and document of each inline policy, by name."""
+    """Yield the name and the document of each inline policy of an identity, sorted by name."""
     start = inline_key(identity)
     return ((key[len(start) :].decode(), value.decode()) for key, value in rows.scan(start, successor(start)))
 
 
 def profiles_of(rows: Reader, role: Role) -> Iterator[InstanceProfile]:
-    """The instance profiles that have a role."""
+    """Yield the instance profiles that contain a role."""
     start = members_key(role.role_id)
     for key, _ in rows.scan(start, successor(start)):
         profile = entity_by_id(rows, "profile", key[len(start) :].decode())
@@ -222,6 +225,6 @@ def profiles_of(rows: Reader, role: Role) -> Iterator[InstanceProfile]:
 
 
 def account_counts(rows: Reader, account: str) -> AccountCounts:
-    """How many entities an account has."""
+    """Return how many IAM entities of each kind an account has."""
     row = rows.get(account_key(account))
     return AccountCounts() if row is None else _decode_counts(row)

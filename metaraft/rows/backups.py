@@ -1,4 +1,5 @@
-"""Rows of the record of backups: their keys, and what commands, queries and a restore share. Pure."""
+"""The keys of the rows that record backups, and the functions on them that commands, queries and restores share. Does
+no I/O."""
 
 import msgspec
 from msgspec.structs import replace
@@ -16,12 +17,12 @@ def backup_key(space: int, destination: str) -> bytes:
 
 
 def all_backups(rows: Reader, space: int) -> list[BackupRecord]:
-    """All records, in the order of their destinations."""
+    """Return all backup records, sorted by destination."""
     return [_decode(value) for _, value in rows_below(rows, space_key(space, Kind.BACKUP))]
 
 
 def put_backup(rows: Rows, space: int, record: BackupRecord) -> None:
-    """Store a record. An empty record has no row."""
+    """Store a backup record, or delete its row if the record is empty."""
     key = backup_key(space, record.destination)
     if record != BackupRecord(record.destination):
         rows.put(key, encode_row(record))
@@ -30,14 +31,15 @@ def put_backup(rows: Rows, space: int, record: BackupRecord) -> None:
 
 
 def with_ended(record: BackupRecord, run: BackupRun) -> BackupRecord:
-    """The record after its run has ended."""
+    """Return the backup record updated with a run that has succeeded or failed."""
     if run.code:
         return replace(record, running=None, failed=run, failures=record.failures + 1)
     return replace(record, running=None, good=run, failed=None, failures=0)
 
 
 def without_abandoned(record: BackupRecord, state: State) -> BackupRecord:
-    """The record in which a run that was not renewed in time has failed."""
+    """Return the backup record with its running backup marked as failed, if that run has not reported progress in
+    time."""
     run = record.running
     if run is None or (late_ms := state.state_time_ms - run.renewed_ms - HOLD_MS) < 0:
         return record

@@ -1,6 +1,7 @@
-"""The checksum of one row, and the row's share in the set hash of all rows. Pure.
+"""Computes the checksum of a row, and the row's contribution to the set hash, which is a sum over all rows. Does no
+I/O.
 
-Both are part of the format on disk (`metaraft.rows.schema`).
+Both are part of the on-disk format (`metaraft.rows.schema`).
 """
 
 import struct
@@ -17,32 +18,37 @@ _pack_length = struct.Struct("<H").pack
 _blake3 = blake3.blake3
 
 RESIDUE = 0x48674BC7
-"""CRC32C of anything followed by its own little-endian CRC32C."""
+"""The CRC32C of any data followed by its own little-endian CRC32C. A row with a correct checksum always yields this
+value."""
 
 
 def seal(key: bytes, value: bytes) -> bytes:
-    """The value as it is stored: followed by its checksum."""
+    """Return a row's value in its stored form, with the checksum of key and value appended."""
     return value + _pack_crc(crc32c(key + value))
 
 
 def seal_and_hash(key: bytes, value: bytes) -> tuple[bytes, int]:
-    """The results of `seal` and `row_hash` in one call."""
+    """Return a row's value with its checksum appended, and the row's hash. This is faster than `seal` followed by
+    `row_hash`."""
     checksum = _pack_crc(crc32c(row := key + value))
     return value + checksum, int.from_bytes(_blake3(row + checksum + _pack_length(len(key))).digest(16), "little")
 
 
 def unseal(key: bytes, stored: bytes) -> bytes:
-    """The value without its checksum. Raises Corrupt (RowRot) if that is wrong."""
+    """Verify the checksum of a stored row, and return the value without the checksum.
+
+    Raises Corrupt (RowRot) if the checksum is wrong.
+    """
     if crc32c(key + stored) != RESIDUE:
         raise rotten(key)
     return stored[:-4]
 
 
 def rotten(key: bytes) -> Corrupt:
-    """The error for a row whose checksum is wrong."""
+    """Return the Corrupt error for a row whose checksum is wrong."""
     return Corrupt("RowRot", f"the row {key.hex()} is not what its checksum says")
 
 
 def row_hash(key: bytes, stored: bytes) -> int:
-    """A row's summand in the set hash."""
+    """Return the hash of one row. The sum of these hashes over all rows is the set hash, which members compare."""
     return int.from_bytes(_blake3(key + stored + _pack_length(len(key))).digest(16), "little")

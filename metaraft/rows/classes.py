@@ -1,4 +1,4 @@
-"""Rows of storage classes: their keys, and lookups that queries and commands share. Pure reads."""
+"""The row keys of storage classes, and the lookups that queries and commands share. Only reads rows."""
 
 import msgspec
 
@@ -16,11 +16,11 @@ def class_key(name: str) -> bytes:
 
 
 def find_class(rows: Reader, name: str) -> DefinedClass | None:
-    """The class of a name, which may be any text."""
+    """Return the storage class with this name, or None. `name` need not be a valid class name."""
     row = rows.get(class_key(name)) if name in CLASS_NAMES else None
     return None if row is None else _decode(row)
 
 
 def all_classes(rows: Reader) -> dict[str, DefinedClass]:
-    """All classes but STANDARD, by their names."""
+    """Return all storage classes except STANDARD, by name."""
     return {key[1:].decode(): _decode(value) for key, value in rows.scan(_CLASSES, successor(_CLASSES))}

@@ -1,8 +1,8 @@
-"""Keeps an event loop from waiting for **cold** pages of a database, which are not in the page cache.
+"""Keeps the event loop from blocking on **cold** database pages, which are pages that are not in the page cache.
 
-LMDB reads through a map, so a thread learns of a cold page only by waiting for it. A database therefore counts as cold
-while it is large, and for some time after any slow page fault. It is then read in threads: py-lmdb releases the GIL
-for each lookup. A read on the event loop stops after its first slow fault, and is repeated in a thread.
+LMDB reads through a memory map, so a thread can only detect a cold page by waiting for it. A database therefore counts
+as cold while it is large, and for some time after any slow page fault. It is then read in threads: py-lmdb releases the
+GIL for each lookup. A read on the event loop is aborted after its first slow fault, and is repeated in a thread.
 """
 
 import threading
@@ -22,32 +22,37 @@ from metaraft.rows.tree import Tree
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 SLOW_S = 0.002
-"""Quicker work may have page faults on the event loop, where they cost less than a thread."""
+"""The duration above which a read with page faults counts as slow. Faster reads stay on the event loop, where their
+page faults cost less than a thread would."""
 
 COLD_S = 10.0
-"""How long a slow fault counts as recent in a large database, and at most in a small database."""
+"""How long a large database counts as recently faulting after a slow page fault. For a small database, this is the
+upper limit."""
 
 COLD_FACTOR = 20
-"""A small database counts as cold for this multiple of the time that the slow work took. The time is short
-because any page cache drops single pages, and threads double the cost of a command."""
+"""After a slow read, a small database is read in threads for this multiple of the read's duration. The period is short
+because any page cache evicts single pages now and then, and threads double the cost of a command."""
 
 THREADS_MAX = 64
-"""Reads of one process that wait for the drive at the same time (enough to keep an SSD busy)."""
+"""The maximum number of reader threads in one process. This many concurrent reads are enough to keep an SSD busy."""
 
 _SAMPLES = 64
 
 
 class MayBlock(BaseException):
-    """The read must run in a thread. It is no `Exception`, so that no query takes it for an error."""
+    """A read would block the event loop on page faults, and must run in a thread instead.
+
+    It is not a subclass of `Exception`, so that no query catches it as an error.
+    """
 
 
 def major_faults() -> int:
-    """How often this thread has waited for a drive to get a page."""
+    """Return the number of major page faults of this thread, which are the faults that had to wait for a drive."""
     return resource.getrusage(resource.RUSAGE_THREAD).ru_majflt
 
 
 class ColdPages:
-    """Whether a database counts as cold in this process."""
+    """Tracks page faults to decide whether a database counts as cold (not in the page cache) in this process."""
 
     faults_until = -inf
 
@@ -55,13 +60,13 @@ class ColdPages:
         self.is_large = False
         """Whether the database is too large to stay in the page cache."""
         self.read_began = -inf
-        """When the latest read on the event loop began."""
+        """The monotonic time at which the latest read on the event loop began."""
         self._loop_faults = major_faults()
         self._waits_s = deque[float](maxlen=_SAMPLES)
 
     @property
     def has_faults(self) -> bool:
-        """Whether a slow fault was recent."""
+        """Whether a slow page fault has occurred recently."""
         return time.monotonic() < self.faults_until
 
     @property
@@ -70,13 +75,15 @@ class ColdPages:
 
     @property
     def page_s(self) -> float:
-        """How long the drive takes for a page; 0 without enough recent faults. Busy processors lengthen many waits, so
-        the time is taken from the quicker waits."""
+        """The estimated time that the drive needs to read a page, or 0 if there are too few recent page faults.
+
+        Busy CPUs lengthen many waits, so the estimate is based on the shorter waits.
+        """
         waits_s = sorted(self._waits_s.copy())
         return waits_s[_SAMPLES // 8] if self.has_faults and len(waits_s) == _SAMPLES else 0.0
 
     def measured[*A, T](self, work: Callable[[*A], T], *arguments: *A) -> T:
-        """Call a function that uses the database, in any thread, and note its faults."""
+        """Call `work`, which uses the database, and record its page faults. May be called in any thread."""
         began, before = time.monotonic(), major_faults()
         result = work(*arguments)
         if faults := major_faults() - before:
@@ -86,7 +93,10 @@ class ColdPages:
         return result
 
     def check_loop(self) -> float:
-        """Raises MayBlock if a read on the event loop is slow because of faults. Returns the time of the next check."""
+        """Check whether a slow read on the event loop has had page faults, and return the time of the next check.
+
+        Raises MayBlock if it has.
+        """
         now, before, self._loop_faults = time.monotonic(), self._loop_faults, major_faults()
         if self._loop_faults > before:
             self._note_slow(self.read_began, now)
@@ -99,7 +109,10 @@ class ColdPages:
 
 
 class Readers:
-    """Runs functions in read transactions. Both ways raise Corrupt, lmdb.Error, and the function's errors."""
+    """Runs functions in LMDB read transactions, either on the event loop or in a thread.
+
+    Both ways raise Corrupt for a damaged database, lmdb.Error for other LMDB failures, and any error of the function.
+    """
 
     def __init__(self, tree: Tree, pages: ColdPages) -> None:
         self.tree = tree
@@ -110,13 +123,16 @@ class Readers:
 
     @property
     def is_full(self) -> bool:
-        """Whether a read would have to wait for a thread."""
+        """Whether all reader threads are busy, so that a new read would have to wait."""
         return not self._free.value
 
     def read_nowait[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
-        """Read on the event loop. Raises MayBlock."""
+        """Run `read` in a read transaction on the event loop.
+
+        Raises MayBlock if the database is not in the page cache, so that the read must run in a thread.
+        """
         pages, now = self.pages, time.monotonic()
-        if pages.is_large or now < pages.faults_until:  # `is_cold` without its calls
+        if pages.is_large or now < pages.faults_until:  # the property `is_cold`, inlined for speed
             raise MayBlock
         pages.read_began = now
         txn, gaps = self.tree.begin()
@@ -129,7 +145,8 @@ class Readers:
         return result
 
     async def read_in_thread[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
-        """After a cancel the thread finishes its read."""
+        """Run `read` in a read transaction in a thread. If the caller is cancelled, the thread still finishes the
+        read."""
         try:
             self._free.acquire_nowait()
         except trio.WouldBlock:
@@ -154,8 +171,8 @@ class Readers:
         return outcomes.pop().unwrap()
 
     def _read[*A, T](self, read: Callable[[GapVerifyingReader, *A], T], *arguments: *A) -> T:
-        # Taking a reader slot needs a lock, which a paused process could hold forever. An ended transaction keeps its
-        # slot, and py-lmdb reuses the last transaction that was dropped.
+        # Acquiring an LMDB reader slot needs a lock, which a paused process could hold forever. So slots are reused: a
+        # finished transaction keeps its slot, and py-lmdb reuses the transaction that was dropped last.
         del self._ended[-1:]
         txn, gaps = self.tree.begin()
         with txn:
@@ -164,13 +181,14 @@ class Readers:
         return result
 
     def join(self) -> None:
-        """Block until the running reads have ended. Closing their database sooner would unmap what they copy."""
+        """Block until all running reads have finished. Closing the database earlier would unmap memory that they are
+        copying."""
         for running in self._running.copy():
             with running:
                 pass
 
     async def aclose(self) -> None:
-        """Close the database once no thread reads it, also after a cancel."""
+        """Wait until no thread reads the database, and then close it. Completes even if the caller is cancelled."""
         with trio.CancelScope(shield=True):
             while self._running:
                 await trio.to_thread.run_sync(self.join)

@@ -1,4 +1,4 @@
-"""Rows of edges: their keys, and lookups that queries and commands share. Pure reads."""
+"""The row keys of edge servers, and the lookups that queries and commands share. Only reads rows."""
 
 import msgspec
 
@@ -15,11 +15,11 @@ def edge_key(name: str) -> bytes:
 
 
 def find_edge(rows: Reader, name: str) -> Edge | None:
-    """The edge of a name, which may have any length."""
+    """Return the edge server with this name, or None. `name` may have any length."""
     row = rows.get(edge_key(name)) if len(name) <= EDGE_NAME_BYTES_MAX else None
     return None if row is None else _decode(row)
 
 
 def all_edges(rows: Reader) -> tuple[Edge, ...]:
-    """All edges, in the order of their names."""
+    """Return all edge servers, sorted by name."""
     return tuple(_decode(value) for _, value in rows.scan(_EDGES, successor(_EDGES)))

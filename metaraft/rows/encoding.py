@@ -1,8 +1,9 @@
-"""Encodes the values of rows, and the results of commands, which are stored in rows too. Pure.
+"""Encodes the values of rows, and the results of commands, which are stored in rows too. Does no I/O.
 
-Rows must be equal byte for byte on all members, and members may run different releases. So a struct is stored without
-the added fields at its end that have their defaults (`metaraft.protocol.levels`): these are the bytes that a release
-writes which does not know the fields. The same holds for a struct inside another one, such as a part of a version.
+Rows must be equal byte for byte on all members, and members may run different releases. Later releases may add fields
+at the end of a struct (`metaraft.protocol.levels`). While such fields have their default values, they are omitted,
+which gives the same bytes as a release that lacks the fields. The same holds for a nested struct, such as a part of a
+version.
 """
 
 from collections.abc import Callable, Iterable
@@ -19,13 +20,15 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 def encode_row(value: object) -> bytes:
-    """The value as it is stored: MessagePack, without unused added fields."""
+    """Encode a row's value as MessagePack, omitting trailing fields of later releases that have their default
+    values."""
     trim = _trimmers[type(value)]
     return _encode(value if trim is None else trim(value))
 
 
 class _Trimmers(dict[type, _Trim | None]):
-    """The result of `_trimmer` for each type. A lookup here is faster than a call of `functools.cache` (measured)."""
+    """Caches the result of `_trimmer` for each type. A lookup in this dictionary is faster than a call of
+    `functools.cache` (measured)."""
 
     def __missing__(self, kind: type) -> _Trim | None:
         trim = self[kind] = _trimmer(kind)
@@ -40,7 +43,8 @@ def _trimmed_items(items: Iterable[object]) -> list[object]:
 
 
 def _trimmer(kind: type) -> _Trim | None:
-    """The function that removes unused added fields from values of a type; None if the type cannot have any."""
+    """Return a function that strips the unused fields of later releases from values of a type, or None if the type
+    cannot have such fields."""
     if kind in (tuple, list):
         return _trimmed_items
     if kind is dict:

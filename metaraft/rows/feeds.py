@@ -1,4 +1,4 @@
-"""The rows of change feeds: their keys, how they are read, and the cache through which commands write them. Pure."""
+"""The row keys and lookups of change feeds, and the cache through which commands write them. Does no I/O."""
 
 from collections.abc import Iterator
 
@@ -9,7 +9,8 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX, VERSION_HEAD_BYTES, Kind, Reader, Rows, bucket_key, space_key, successor
 
 CHANGED_FEEDS_MAX = 32
-"""Feeds that `ChangedFeeds` names. If more have changed, a waiting process reads all feeds that it follows."""
+"""The maximum number of feeds that `ChangedFeeds` lists. If more have changed, a waiting process reads all feeds that
+it follows."""
 
 decode_change = msgspec.msgpack.Decoder(Change).decode
 decode_feed = msgspec.msgpack.Decoder(Feed).decode
@@ -26,12 +27,12 @@ def subscription_key(space: int, name: SubscriptionId) -> bytes:
 
 
 def changes_after(rows: Reader, space: int, bucket_id: int, cursor: int) -> Iterator[tuple[bytes, bytes]]:
-    """The rows of a feed's changes after a cursor."""
+    """Return an iterator over the rows of a feed's changes after a cursor."""
     return rows.scan(*_range_after(space, bucket_id, cursor))
 
 
 def first_change(rows: Reader, space: int, bucket_id: int, cursor: int) -> Change | None:
-    """The first change after a cursor. Costs one seek."""
+    """Return the first change of a feed after a cursor, or None. Costs one seek."""
     row = rows.first(*_range_after(space, bucket_id, cursor))
     return None if row is None else decode_change(row[1])
 
@@ -41,19 +42,20 @@ def _range_after(space: int, bucket_id: int, cursor: int) -> tuple[bytes, bytes]
 
 
 def feed_of(rows: Reader, space: int, bucket_id: int) -> Feed | None:
-    """The feed of a bucket, for queries. Commands must use their `FeedCache`."""
+    """Return the change feed of a bucket, or None. This is for queries; commands must use their `FeedCache`."""
     row = rows.get(bucket_key(space, bucket_id, Kind.FEED)) if 0 <= bucket_id <= REVISION_MAX else None
     return None if row is None else decode_feed(row)
 
 
 def feeds_from(rows: Reader, space: int, bucket_id: int = 0) -> Iterator[Feed]:
-    """The feeds of the buckets with at least that id."""
+    """Return an iterator over the change feeds of the buckets whose id is at least `bucket_id`."""
     found = rows.scan(bucket_key(space, bucket_id, Kind.FEED), successor(space_key(space, Kind.FEED)))
     return (decode_feed(value) for _, value in found)
 
 
 def changed_feeds_of(rows: Reader, space: int) -> ChangedFeeds:
-    """The recently changed feeds of a space, for queries."""
+    """Return the record of the recently changed feeds in a space. This is for queries; commands must use their
+    `FeedCache`."""
     row = rows.get(space_key(space, Kind.FEED))
     return ChangedFeeds() if row is None else _decode_changed_feeds(row)
 
@@ -64,14 +66,14 @@ def subscriptions_of(rows: Reader, space: int, bucket_id: int) -> list[Subscript
 
 
 def subscriptions_to(rows: Reader, space: int, target: str) -> list[Subscription]:
-    """The subscriptions of a target in all buckets. Reads the rows of all subscriptions."""
+    """Return the subscriptions of a target in all buckets. Reads the rows of all subscriptions."""
     start, name = space_key(space, Kind.SUBSCRIPTION), target.encode()
     found = rows.scan(start, successor(start))
     return [_decode_subscription(value) for key, value in found if key[VERSION_HEAD_BYTES:] == name]
 
 
 def find_subscription(rows: Reader, space: int, name: SubscriptionId) -> Subscription | None:
-    is_valid = 0 <= name.bucket_id <= REVISION_MAX and len(name.name) <= 255  # the size of a row's key is limited
+    is_valid = 0 <= name.bucket_id <= REVISION_MAX and len(name.name) <= 255  # longer names would not fit in a row key
     row = rows.get(subscription_key(space, name)) if is_valid else None
     return None if row is None else _decode_subscription(row)
 
@@ -81,8 +83,8 @@ def put_subscription(rows: Rows, space: int, subscription: Subscription) -> None
 
 
 class FeedCache:
-    """The feeds and `ChangedFeeds` that a transaction has used. Commands change them in place, and `flush` writes
-    them."""
+    """A write-back cache of the feeds and `ChangedFeeds` that a transaction has used. Commands change the cached
+    objects in place, and `flush` writes them."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
@@ -119,7 +121,7 @@ class FeedCache:
         return changed_feeds
 
     def announce(self, space: int, bucket_id: int, revision: int) -> None:
-        """Note for watches that a feed has changed at a revision."""
+        """Record that a feed has changed at a revision, so that the processes that watch it are notified."""
         changed_feeds = self.changed_feeds(space)
         changed_feeds.latest.pop(bucket_id, None)
         changed_feeds.latest[bucket_id] = revision

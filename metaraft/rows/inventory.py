@@ -1,4 +1,4 @@
-"""Keys and lookups of inventories. Pure reads."""
+"""The row keys and lookups of S3 Inventory configurations and reports. Only reads rows."""
 
 import msgspec
 
@@ -14,29 +14,29 @@ decode_inventory = msgspec.msgpack.Decoder(Inventory).decode
 
 
 def inventory_key(bucket: Bucket, name: str = "") -> bytes:
-    """Key of an INVENTORY row; without a name, the prefix of a bucket's rows."""
+    """Return the row key of an inventory. Without a name, return the key prefix of all inventories of the bucket."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.INVENTORY) + name.encode()
 
 
 def due_key(bucket: Bucket, name: str, due_ms: int) -> bytes:
-    """Key of an INVENTORY_DUE row."""
+    """Return the key of the row that indexes an inventory by the time at which it is due."""
     numbers = due_ms.to_bytes(_NUMBER_BYTES) + bucket.bucket_id.to_bytes(_NUMBER_BYTES)
     return space_key(bucket.space, Kind.INVENTORY_DUE) + numbers + name.encode()
 
 
 def file_key(bucket: Bucket, report: Report, number: int) -> bytes:
-    """Key of a REPORT_FILE row."""
+    """Return the key of the row that records one data file of a running inventory report."""
     numbers = report.revision.to_bytes(_NUMBER_BYTES) + number.to_bytes(_NUMBER_BYTES)
     return space_key(bucket.space, Kind.REPORT_FILE) + numbers
 
 
 def inventories_of(rows: Reader, bucket: Bucket) -> list[Inventory]:
-    """All inventories of a bucket, by name."""
+    """Return all inventories of a bucket, sorted by name."""
     return [decode_inventory(value) for _, value in rows_below(rows, inventory_key(bucket))]
 
 
 def find_inventory(rows: Reader, bucket: Bucket, name: str) -> Inventory | Failed:
-    """Refused: NoSuchInventory."""
+    """Return a bucket's inventory with this name, or the error NoSuchInventory if there is none."""
     row = rows.get(inventory_key(bucket, name)) if NAME.fullmatch(name) else None
     if row is None:
         return refused("NoSuchInventory", f"the bucket {bucket.name!r} has no inventory {name[:100]!r}")
@@ -44,7 +44,10 @@ def find_inventory(rows: Reader, bucket: Bucket, name: str) -> Inventory | Faile
 
 
 def find_report(rows: Reader, bucket: Bucket, name: str, revision: int) -> tuple[Inventory, Report] | Failed:
-    """A running report with its inventory. Refused: NoSuchInventory, ReportChanged."""
+    """Return an inventory and its running report, which must have this revision.
+
+    Returns the error NoSuchInventory if the inventory does not exist, and ReportChanged if that report is not running.
+    """
     found = find_inventory(rows, bucket, name)
     if isinstance(found, Failed):
         return found
@@ -56,7 +59,7 @@ def report_changed() -> Failed:
 
 
 def first_due_ms(rows: Reader, space: int) -> int | None:
-    """The date from which any inventory is due, or None."""
+    """Return the earliest time at which any inventory is due, or None if none is scheduled."""
     start = space_key(space, Kind.INVENTORY_DUE)
     if (first := rows.first(start, successor(start))) is None:
         return None

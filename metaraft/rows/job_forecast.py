@@ -1,4 +1,5 @@
-"""Foresees which steps of a job the quotas of its target will refuse, if nothing else is written. Pure reads."""
+"""Predicts which steps of a job will exceed the quotas of its target bucket, assuming no other writes. Only reads
+rows."""
 
 from metaraft.protocol.jobs import Reserved, Scope
 from metaraft.protocol.model import Bucket, Usage, Version
@@ -8,7 +9,8 @@ from metaraft.rows.schema import Reader
 
 
 class Forecast:
-    """Follows the steps of a job in order. `reserved` has what the steps so far add to each quota."""
+    """Simulates the steps of a job in order, to predict their quota usage. `reserved` is the usage that the steps so
+    far add to each quota."""
 
     def __init__(
         self, rows: Reader, level: int, scope: Scope, source: Bucket, target: Bucket, reserved: Reserved
@@ -23,7 +25,10 @@ class Forecast:
         self.reserved = reserved
 
     def take(self, new: Version | None, old: Version | None) -> str | None:
-        """Reserve the room for a step, or return why there is none. The reason has no figures of an account."""
+        """Reserve quota for a step that writes `new` over `old`. Returns None, or the reason why the step does not fit.
+
+        The reason does not reveal the usage figures of an account.
+        """
         scope = self._scope
         if new is None or not self._quotas:
             return None
@@ -48,7 +53,10 @@ class Forecast:
         return None
 
     def _freed(self, bucket: Bucket, version: Version | None) -> Usage:
-        """What a step frees by ending a current version. The snapshot that undoes a restore preserves all."""
+        """Return the quota usage that a step frees by removing a current version.
+
+        A restore frees nothing, because it first takes a snapshot, which preserves all versions.
+        """
         if version is None or self._scope.kind != "rename" or bucket.versioning == "enabled" or not version.null:
             return Usage()
         return Usage(version.size, 1) if frees_room(self._rows, bucket, version.revision) else Usage()

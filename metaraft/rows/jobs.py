@@ -1,6 +1,8 @@
-"""Keys and lookups of jobs, and the comparison of the keys that a job has to change. Pure reads.
+"""The row keys and lookups of jobs, and the comparison that finds the object keys that a job has to change. Only reads
+rows.
 
-A running job is a `BucketJob` in a JOB row, and an ended one in an ENDED_JOB row. Their keys have the space and the id.
+A running job is stored as a `BucketJob` in a JOB row, and a finished job in an ENDED_JOB row. The row keys consist of
+the space and the job's id.
 """
 
 from collections.abc import Iterator
@@ -20,14 +22,16 @@ from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.schema import Kind, Reader, bucket_key, space_key, successor
 
 EXAMINED_MAX = 1000
-"""Keys that one page examines, which bounds the time to read it."""
+"""The maximum number of keys that are examined for one page of a job's work. The limit bounds the time to read the
+page."""
 
 REFERENCES_MAX = 1000
-"""References after which a page ends, as for all background work. The first page of a rename may have as many as a
-transaction, because the rename is atomic if that is its only page."""
+"""The number of chunk references after which a page of a job's work ends, as for all background work. The first page of
+a rename may have as many references as a transaction, because a rename that fits in one page is atomic."""
 
 PAGE_BYTES_MAX = 256 * KIB
-"""A page with long keys, many tags or long ACLs ends early, so that its steps and refusals fit into one command."""
+"""The maximum size of one page of a job's work. A page with long keys, many tags or long ACLs ends early, so that its
+steps and errors fit into one command."""
 
 decode_job = msgspec.msgpack.Decoder(BucketJob).decode
 _encode = msgspec.msgpack.Encoder().encode
@@ -35,7 +39,10 @@ _NO_BODY, _NO_CHUNKS = Inline(b""), Parts(())
 
 
 class Page(NamedTuple):
-    """As `PairsFound`."""
+    """One page of a job's work: the `pairs` of objects to change, and the number of `unchanged` keys between them.
+
+    `until` is the last key that was examined, or None if no keys are left.
+    """
 
     pairs: tuple[Pair, ...]
     unchanged: int
@@ -43,12 +50,12 @@ class Page(NamedTuple):
 
 
 def job_key(space: int, job_id: int, kind: Kind = Kind.JOB) -> bytes:
-    """Key of a JOB row or an ENDED_JOB row."""
+    """Return the row key of a running job (JOB) or a finished job (ENDED_JOB)."""
     return bucket_key(space, job_id, kind)
 
 
 def find_job(rows: Reader, space: int, job_id: int) -> BucketJob | None:
-    """A running or an ended job."""
+    """Return the running or finished job with this id, or None."""
     if not 0 < job_id < 1 << 64:
         return None
     row = rows.get(job_key(space, job_id)) or rows.get(job_key(space, job_id, Kind.ENDED_JOB))
@@ -56,13 +63,13 @@ def find_job(rows: Reader, space: int, job_id: int) -> BucketJob | None:
 
 
 def jobs_of(rows: Reader, space: int, kind: Kind = Kind.JOB) -> list[BucketJob]:
-    """The running jobs, or the ended ones, the oldest first."""
+    """Return the running jobs, or the finished jobs if `kind` is ENDED_JOB, oldest first."""
     start = space_key(space, kind)
     return [decode_job(value) for _, value in rows.scan(start, successor(start))]
 
 
 def object_in(view: View, key: str) -> Version | None:
-    """The current version of a key, unless that is a delete marker."""
+    """Return the current version of a key in a view, or None if there is none or it is a delete marker."""
     encoded = key.encode()
     row = view.current(encoded) if 0 < len(encoded) <= KEY_BYTES_MAX else None
     version = None if row is None else view.version(row)
@@ -70,7 +77,7 @@ def object_in(view: View, key: str) -> Version | None:
 
 
 def page_of(scope: Scope, source: View, target: View, after: str) -> Page:
-    """The next keys that a job has to change."""
+    """Return the next page of keys that a job has to change, starting after the key `after`."""
     pairs: list[Pair] = []
     unchanged = pieces = size = 0
     pieces_max = PIECES_MAX if scope.kind == "rename" and not after else REFERENCES_MAX
@@ -89,7 +96,8 @@ def page_of(scope: Scope, source: View, target: View, after: str) -> Page:
 
 
 def _compared(scope: Scope, source: View, target: View, after: str) -> Iterator[tuple[str, Pair | None, bool]]:
-    """Each key that was ever in the source, its pair if it has to change, and whether its objects are equal."""
+    """Yield each key that has ever existed in the source, with two values: its pair of objects if the job must change
+    the key, and whether the source and the target have equal objects."""
     is_restore = scope.kind == "restore"
     other = target if is_restore else View(source.rows, source.bucket, 0)
     for one in differences(other, source, scope.prefix.encode(), after.encode(), for_restore=is_restore):
@@ -102,7 +110,8 @@ def _compared(scope: Scope, source: View, target: View, after: str) -> Iterator[
 
 
 def _pieces(version: Version | None) -> int:
-    """The chunk rows that a copy of a version changes. The parts of an upload are shared as a whole."""
+    """Return how many chunk rows a copy of a version changes. The result is 0 for a multipart upload, whose parts are
+    shared as a unit."""
     if version is None or not isinstance(version.body, Parts):
         return 0
     return sum(len(part.chunks) for part in version.body.parts)

@@ -1,9 +1,10 @@
-"""Rows in LMDB: read transactions, and write transactions that update the set hash.
+"""Stores rows in LMDB. Provides read transactions, and write transactions that keep the hash over all rows (the set
+hash) up to date.
 
 Rules:
 * Every stored value is verified by its CRC32C before it is used, overwritten or deleted.
-* A value of over 2 KB is deleted before a shorter one is written: otherwise LMDB leaks pages.
-* Errors of LMDB are translated: `Corrupt` for a damaged file, `OSError` for the disk.
+* A value of over 2 KB is deleted before a shorter value replaces it, because LMDB would otherwise leak pages.
+* LMDB errors are translated to `Corrupt` for a damaged file, and to `OSError` for a failure of the drive.
 """
 
 import contextlib
@@ -29,22 +30,25 @@ LMDB_MAJOR = 1
 DATA_FILE = "data.mdb"
 
 _ADDRESS_BYTES_MIN = GIB
-"""Smallest address space that is worth opening a growing database with."""
+"""The smallest memory map with which it is worth opening a database that will grow."""
 
 _MAP_BYTES_MAX = 16 * 1024 * GIB
-"""Largest automatic map: `metaraft.rows.tree` reads page numbers of 32 bits."""
+"""The largest map size that is selected automatically. `metaraft.rows.tree` reads page numbers of only 32 bits."""
 
 _READERS_MAX = 8192
-"""Read transactions of all processes of a host. Each that is used takes 64 bytes of the lock table."""
+"""The maximum number of concurrent read transactions in all processes of a host. Each one in use takes 64 bytes of the
+lock table."""
 
 _OWN_READERS_MAX = 126
-"""LMDB's default, for a table on the drive, which no other process uses."""
+"""The maximum number of read transactions if the lock table is a file on the drive, which no other process uses. This
+is LMDB's default."""
 
 _SHORT_WRITE = -30772
-"""MDB_SHORT_WRITE of LMDB 1.0 (lmdb.h): the disk took some of the bytes, and then was full."""
+"""The error code MDB_SHORT_WRITE of LMDB 1.0 (lmdb.h): the drive became full after it had accepted part of a write."""
 
 SHRINK_BYTES_MIN = 1800
-"""Values up to this size are overwritten in place."""
+"""Values up to this size are overwritten in place. A larger value is deleted before a shorter value replaces it,
+because LMDB would otherwise leak pages."""
 
 _DAMAGE = (
     lmdb.CorruptedError,
@@ -61,12 +65,13 @@ _DAMAGE = (
 
 
 class MapFull(OSError):
-    """A transaction does not fit into the map. As on a full disk, nothing has changed, and a smaller one may fit."""
+    """A transaction does not fit into LMDB's memory map. As on a full drive, nothing has changed, and a smaller
+    transaction may fit."""
 
 
 @contextlib.contextmanager
 def errors(path: object) -> Iterator[None]:
-    """Translate the errors of LMDB."""
+    """Convert LMDB errors inside the `with` block to `Corrupt` or OSError."""
     try:
         yield
     except lmdb.Error as error:
@@ -74,7 +79,7 @@ def errors(path: object) -> Iterator[None]:
 
 
 def translated(error: lmdb.Error, path: object) -> Corrupt | OSError:
-    """The error as `Corrupt` (damaged file) or OSError (disk)."""
+    """Convert an LMDB error to `Corrupt` if the file is damaged, and otherwise to OSError."""
     if isinstance(error, _DAMAGE):
         return Corrupt("StoreRot", f"the database {path} is damaged: {error}")
     if isinstance(error, lmdb.MapFullError):
@@ -87,13 +92,17 @@ def translated(error: lmdb.Error, path: object) -> Corrupt | OSError:
 def open_environment(
     directory: Path, map_bytes: int | None, *, create: bool, readahead: bool = True, through: Path | None = None
 ) -> lmdb.Environment:
-    """Open a database for writing, with as much address space as is available, up to `map_bytes`. LMDB opens the
-    files `through` another folder, if given (`metaraft.rows.lock_table`). Otherwise the database is a private draft
-    without a lock file, whose map would raise SIGBUS on a full drive. A draft may have only one transaction at a time.
+    """Open a database for writing, with as much address space as is available, up to `map_bytes`.
 
-    Without `map_bytes` the map has twice the size of the drive, so that it also outlasts an enlargement of the drive.
-    On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less. Raises Refused
-    (NoAddressSpace), Corrupt, OSError.
+    If `through` is given, LMDB opens the files through that folder (`metaraft.rows.lock_table`). Otherwise the database
+    is private and temporary. It then has no lock file, whose memory map would raise SIGBUS on a full drive, and it may
+    have only one transaction at a time.
+
+    Without `map_bytes`, the map has twice the size of the drive, so that it is still large enough after the drive is
+    enlarged. On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less.
+
+    Raises Refused (NoAddressSpace) if too little address space is left, Corrupt if the file is damaged, and OSError if
+    it cannot be opened.
     """
     if map_bytes is None:
         drive_bytes = shutil.disk_usage(directory if directory.exists() else directory.parent).total
@@ -127,14 +136,19 @@ def open_environment(
 
 
 def cached_bytes_max() -> int:
-    """The largest database that stays in the page cache. Programs, chunks and other members need the rest."""
+    """Return the size of the largest database that is expected to stay in the page cache.
+
+    That is a quarter of the memory, because processes, chunks and other members need the rest.
+    """
     return memory_bytes() // 4
 
 
 def open_file(file: Path, *, readahead: bool = True) -> lmdb.Environment:
-    """Open a database that nothing changes, to read it. Nothing is written, neither to the file nor beside it."""
+    """Open a database file read-only. No other process may change the file. Nothing is written, not even a lock
+    file."""
     size = file.stat().st_size
-    if file.name == DATA_FILE and size > cached_bytes_max():  # only a compact copy has its pages in order
+    # read-ahead only helps for a compacted copy, whose pages are in key order.
+    if file.name == DATA_FILE and size > cached_bytes_max():
         readahead = False
     return lmdb.open(
         str(file),
@@ -149,21 +163,22 @@ def open_file(file: Path, *, readahead: bool = True) -> lmdb.Environment:
 
 
 def used_bytes(env: lmdb.Environment) -> int:
-    """The part of the map and of the file that was ever written. It includes free pages, and never shrinks."""
+    """Return how many bytes of the database file have ever been written. The number includes free pages, and never
+    shrinks."""
     return int((env.info()["last_pgno"] + 1) * env.stat()["psize"])
 
 
 def tree_bytes(rows: "lmdb.Environment | lmdb.Transaction[Any]") -> int:
-    """The pages that hold rows, and the two of the header: the size of a compact copy."""
+    """Return the size of the pages that hold rows, plus the two header pages. This is the size of a compacted copy."""
     found = rows.stat()
     return int((found["branch_pages"] + found["leaf_pages"] + found["overflow_pages"] + 2) * found["psize"])
 
 
 def checked_rows(txn: _Transaction, place: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Yield every row from the key `place` on, as (key, stored bytes, value). Raises Corrupt (RowRot, StoreRot).
+    """Yield every row from the key `place` on, as (key, stored bytes, value).
 
     Each row is also looked up by its key. The lookup detects damage that a scan misses: a damaged page higher in the
-    tree can hide a row from lookups.
+    tree can hide a row from lookups. Raises Corrupt if a checksum is wrong (RowRot) or a lookup fails (StoreRot).
     """
     cursor = txn.cursor()
     if not cursor.set_range(place):
@@ -176,7 +191,7 @@ def checked_rows(txn: _Transaction, place: bytes = b"") -> Iterator[tuple[bytes,
 
 
 class LmdbReader:
-    """`Reader` in one LMDB transaction."""
+    """Implements `Reader` on one LMDB transaction."""
 
     def __init__(self, txn: _Transaction) -> None:
         self._txn = txn
@@ -207,14 +222,14 @@ class LmdbReader:
 
 
 class LmdbRows(LmdbReader):
-    """`Rows` in one LMDB write transaction. `set_hash` is updated with every change."""
+    """Implements `Rows` on one LMDB write transaction. Every change updates `set_hash`, the hash over all rows."""
 
     def __init__(self, txn: "lmdb.Transaction[Any]", set_hash: int) -> None:
         super().__init__(txn)
         self._sum = set_hash
-        self._summed = 0  # changes that are in the sum
+        self._summed = 0  # number of entries of `changes` that are already included in `_sum`
         self.changes: list[tuple[bytes, int]] = []
-        """The key of each changed row, and the change of the set hash."""
+        """The key of each changed row, with the amount by which the change altered `set_hash`."""
 
     @property
     def set_hash(self) -> int:
@@ -246,7 +261,7 @@ class LmdbRows(LmdbReader):
         self.changes.append((key, -row_hash(key, old)))
 
     def note(self, key: bytes, value: bytes) -> None:
-        """Write a LOCAL row: these are not in the set hash."""
+        """Write a LOCAL row. Such a row belongs to this member only, and is not included in `set_hash`."""
         self._put(key, seal(key, value), is_new=False)
 
     def _put(self, key: bytes, stored: bytes, *, is_new: bool) -> bool:

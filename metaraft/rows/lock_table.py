@@ -1,10 +1,11 @@
-"""Keeps LMDB's lock file in memory, and not beside the database.
+"""Keeps LMDB's lock file in memory instead of next to the database.
 
-Every reader writes to that file through a shared map. On a drive, such a write blocks while the file system is frozen,
-and kills the process if the file system has aborted, or is full and copy-on-write.
+Every reader writes to that file through a shared memory map. On a drive, such a write blocks while the file system is
+frozen. It kills the process if the file system has aborted, or is a full copy-on-write file system.
 
-LMDB takes both files from one folder, so it gets a temporary folder with two links. A process must keep the descriptor
-of the table until it has closed the database: closing any descriptor of a file ends all its locks (fcntl(2)).
+LMDB expects the data file and the lock file in one folder, so it gets a temporary folder with two symbolic links. A
+process must keep the descriptor of the lock file open until it has closed the database: closing any descriptor of a
+file releases all of the process's locks on it (fcntl(2)).
 """
 
 import os
@@ -18,11 +19,12 @@ from metaraft.rows.lmdb import DATA_FILE
 
 LOCK_FILE = "lock.mdb"
 
-_IN_MEMORY = "/dev/shm"  # noqa: S108 - only the parent of a private folder
+_IN_MEMORY = "/dev/shm"  # noqa: S108 - used only as the parent of a private temporary folder
 
 
 def create_lock_table() -> int | None:
-    """The descriptor of an empty table; None if a sandbox allows none."""
+    """Create an empty in-memory lock file for LMDB, and return its descriptor. Returns None if a sandbox prevents
+    that."""
     table = None
     try:
         table = create_memory_file()
@@ -37,7 +39,10 @@ def create_lock_table() -> int | None:
 
 @contextmanager
 def linked_folder(directory: Path, table: int | None) -> Iterator[Path]:
-    """The folder by which LMDB opens the database in `directory` with this table. Raises OSError."""
+    """Yield a folder through which LMDB can open the database in `directory` with the in-memory lock file `table`.
+
+    Raises OSError if the temporary folder or its links cannot be created.
+    """
     if table is None:
         yield directory
         return

@@ -1,4 +1,5 @@
-"""Lookups that several queries and commands share: buckets by name, disks, holders of chunks. Pure reads.
+"""Lookups that several queries and commands share, such as buckets by name, disks, and the holders of chunks. Only
+reads rows.
 
 Decoded buckets are cached by the bytes of their rows, so the cache is never stale.
 """
@@ -50,7 +51,8 @@ from metaraft.rows.schema import (
 )
 
 BUCKET_NAME_CHARACTERS_MAX = 255
-"""Far above the length of a valid name, far below the size limit of a row's key."""
+"""The longest bucket name that is looked up. It is far above the length of a valid name, and far below the size limit
+of a row key."""
 
 decode_name = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Name).decode)
 decode_bucket = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Bucket).decode)
@@ -71,7 +73,7 @@ decode_part_chunks = msgspec.msgpack.Decoder(tuple[ChunkRef, ...]).decode
 
 
 def rows_below(rows: Reader, start: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The rows whose keys begin with `start`."""
+    """Return an iterator over the rows whose keys begin with `start`."""
     return rows.scan(start, successor(start))
 
 
@@ -81,34 +83,42 @@ def state_of(rows: Reader) -> State:
 
 
 def access_revision(rows: Reader) -> int:
-    """The access revision, which counts the changes of access rules. 0 means unknown."""
+    """Return the access revision, which counts the changes of access rules. 0 means unknown."""
     return state_of(rows).access_revision
 
 
 def feature_level(rows: Reader) -> int:
-    """The feature level, for queries. Commands must use their counters: this row changes only with the transaction."""
+    """Return the cluster's feature level.
+
+    This is for queries. Commands must use their `Counters`, because the row is updated only at the end of a
+    transaction.
+    """
     return state_of(rows).level
 
 
 def passed_ms(rows: Reader) -> int:
-    """The latest time that has certainly come."""
+    """Return the latest time that has verifiably passed. A wall clock that jumps ahead does not advance it."""
     return state_of(rows).passed_ms
 
 
 def access_changes(rows: Reader) -> AccessChanges:
-    """The access revision, and what its latest steps changed."""
+    """Return the access revision, with the subjects (users, buckets and so on) of the most recent changes of access
+    rules."""
     row = rows.get(ACCESS_CHANGES_KEY)
     return AccessChanges(access_revision(rows), () if row is None else _decode_subjects(row))
 
 
 def access_changes_since(rows: Reader, known: int) -> tuple[int, Subjects]:
-    """The access revision, and what has changed after the revision `known`; nothing if that is 0."""
+    """Return the access revision, and the subjects whose access rules have changed after the revision `known`.
+
+    No subjects are returned if `known` is 0.
+    """
     revision = access_revision(rows)
     return revision, access_changes(rows).after(known) if 0 < known < revision else ()
 
 
 def bucket_row(rows: Reader, name: str) -> bytes | None:
-    """The encoded row of a bucket, by its name."""
+    """Return the encoded row of the bucket with this name, or None."""
     if not 0 < len(name) <= BUCKET_NAME_CHARACTERS_MAX:
         return None
     place = rows.get(name_key(name))
@@ -136,7 +146,10 @@ def no_upload(upload_id: bytes) -> Failed:
 def note_holders(
     rows: Reader, space: int, scheme: Scheme, chunks: Iterable[ChunkRef], holders: dict[bytes, tuple[bytes, ...]]
 ) -> None:
-    """Add the holders of referenced chunks to `holders`. Coded chunks have none: see `listed_stripe`."""
+    """Look up the disks that store each of these chunks, and add them to `holders` by chunk id.
+
+    Does nothing for erasure-coded chunks; use `listed_stripe` for those.
+    """
     if isinstance(scheme, Coded):
         return
     in_key = scheme_bytes(scheme)
@@ -150,7 +163,7 @@ def note_holders(
 def listed_stripe(
     rows: Reader, space: int, scheme: Coded, chunk_id: bytes, stripe: Stripe, registered: Container[bytes]
 ) -> ListedStripe:
-    """A stripe with those holders of its fragments that are `registered`."""
+    """Return a description of a stripe that lists, for each fragment, the `registered` disks that store it."""
     in_key, fragments = scheme_bytes(scheme), []
     for fragment_id in stripe.fragments:
         row = rows.get(chunk_key(space, in_key, fragment_id))
@@ -162,32 +175,36 @@ def listed_stripe(
 
 
 def is_converting(rows: Reader, bucket: Bucket) -> bool:
-    """Whether versions or uploads of a bucket may be stored otherwise than they should be."""
+    """Return whether a bucket has a pending conversion or rewrite, so that some of its data may not match its storage
+    settings yet."""
     starts = (bucket_key(bucket.space, bucket.bucket_id, kind) for kind in (Kind.CONVERSION, Kind.REWRITE))
     return any(rows.first(start, successor(start)) is not None for start in starts)
 
 
 def lifecycle_scan(rows: Reader, bucket: Bucket) -> LifecycleScan:
-    """The latest scan of a bucket that has lifecycle rules."""
+    """Return the state of the latest lifecycle scan of a bucket. The bucket must have lifecycle rules."""
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_SCAN))
     assert row is not None, "a bucket with rules has a scan"
     return decode_scan(row)
 
 
 def lifecycle_totals(rows: Reader, space: int) -> LifecycleTotals:
-    """The sums over all lifecycle scans."""
+    """Return the totals of all lifecycle scans in a space."""
     row = rows.get(space_key(space, Kind.LIFECYCLE_TOTALS))
     return LifecycleTotals() if row is None else _decode_totals(row)
 
 
 def disks_of(rows: Reader) -> Iterator[Disk]:
-    """All disks, including replaced ones."""
+    """Return an iterator over all disks, including removed and replaced disks."""
     return (_decode_disk(value) for _, value in rows_below(rows, prefix(Kind.DISK)))
 
 
 class RegisteredDisks:
-    """The disks whose replicas count: chunk rows may still name a replaced disk. Only the rows of the disks that are
-    asked for are read."""
+    """The set of ids of the disks that are registered and not removed. Chunk rows may still list removed disks, whose
+    replicas do not count.
+
+    A disk's row is read only when its id is tested.
+    """
 
     def __init__(self, rows: Reader) -> None:
         self._rows = rows
@@ -201,7 +218,8 @@ class RegisteredDisks:
 
 
 def chunk_schemes(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -> list[bytes]:
-    """The schemes that have CHUNK rows, or STRIPE rows, encoded as in their keys. Costs one seek per scheme."""
+    """Return the schemes that have CHUNK rows (or STRIPE rows, depending on `kind`), encoded as in the row keys. Costs
+    one seek per scheme."""
     start = space_key(space, kind)
     stop = successor(start)
     size = len(start) + SCHEME_BYTES
@@ -214,7 +232,10 @@ def chunk_schemes(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -> list[byt
 
 
 def stored_codings(rows: Reader, space: int, rows_max: int) -> tuple[Coded, ...]:
-    """The schemes that have referenced stripes, or more than `rows_max` stripes."""
+    """Return the erasure coding schemes that are in use.
+
+    A scheme is in use if it has a referenced stripe, or more than `rows_max` stripes.
+    """
     found = []
     for in_key in chunk_schemes(rows, space, Kind.STRIPE):
         scheme, start = parse_scheme(in_key), stripe_key(space, in_key, b"")
@@ -226,7 +247,7 @@ def stored_codings(rows: Reader, space: int, rows_max: int) -> tuple[Coded, ...]
 
 
 def find_part(rows: Reader, space: int, upload_id: bytes, number: int) -> Part | None:
-    """A part of an upload, in progress or completed, with its references."""
+    """Return a part of a running or completed multipart upload with its chunk references, or None."""
     row = rows.get(part_key(space, upload_id, number))
     if row is None:
         return None

@@ -1,5 +1,7 @@
-"""Rows in memory, for tests and for the simulator. Equal rows have the same set hash here and in the LMDB store, so the
-two stores can be compared."""
+"""Stores rows in memory, for tests and for the simulator.
+
+Equal rows have the same `set_hash` here and in the LMDB store, so the two stores can be compared.
+"""
 
 import bisect
 from collections.abc import Iterator

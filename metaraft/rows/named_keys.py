@@ -1,6 +1,7 @@
-"""The rows of named keys and of their uses. Pure.
+"""The row keys and lookups of named encryption keys and of their use counts. Does no I/O.
 
-All rows of a name are adjacent: first the key, and then the use of each version. A use outlives its key.
+All rows of a name are adjacent: first the key, and then the use count of each key version. A use count remains after
+its key is removed.
 """
 
 from collections.abc import Iterator
@@ -22,48 +23,52 @@ _decode_key = msgspec.msgpack.Decoder(NamedKey).decode
 decode_use = msgspec.msgpack.Decoder(KeyUse).decode
 
 ENCRYPTABLE = (Kind.VERSION, Kind.UPLOAD, Kind.PAST)
-"""The kinds of rows that may have wrapped keys, in their order."""
+"""The kinds of rows that may contain a wrapped encryption key, in the order of their row keys."""
 
 _ROW_KEY_BYTES_MAX = VERSION_HEAD_BYTES + KEY_BYTES_MAX + 1 + UPLOAD_ID_BYTES
 _START = prefix(Kind.NAMED_KEY)
 
 
 def named_key_key(name: str) -> bytes:
-    """Key of the row of a named key."""
+    """Return the row key of a named encryption key."""
     return _START + name.encode() + b"\x00"
 
 
 def key_use_key(name: str, key_id: str, version: int) -> bytes:
-    """Key of the row with the use of one version."""
+    """Return the key of the row that counts the uses of one version of a named key."""
     return named_key_key(name) + key_id.encode() + version.to_bytes(8)
 
 
 def is_encryptable_row(row_key: bytes) -> bool:
-    """Whether bytes from a command or a query can be the key of a version's or an upload's row."""
+    """Return whether `row_key`, which comes from a command or a query, can be the row key of a version or an upload."""
     return 0 < len(row_key) <= _ROW_KEY_BYTES_MAX and row_key[0] in ENCRYPTABLE
 
 
 def find_named_key(rows: Reader, name: str) -> NamedKey | None:
-    """The key of that name."""
+    """Return the named encryption key with this name, or None."""
     row = rows.get(named_key_key(name)) if KEY_NAME.fullmatch(name) else None
     return None if row is None else _decode_key(row)
 
 
 def key_uses(rows: Reader, key: NamedKey) -> list[KeyUse]:
-    """The use of each version of a key that has any."""
+    """Return the use counts of all versions of a named key that are in use."""
     found = (rows.get(key_use_key(key.name, key.key_id, version.number)) for version in key.versions)
     return [decode_use(row) for row in found if row is not None]
 
 
 def named_key_rows(rows: Reader, after: str = "") -> Iterator[tuple[str, bool, bytes]]:
-    """The name and the value of each row after the name `after`, and whether the row is a key rather than a use."""
+    """Yield (name, is_key, value) for each row of the named keys whose names sort after `after`.
+
+    `is_key` is true for the row of the key itself, and false for a row with a use count.
+    """
     for row_key, value in rows.scan(successor(named_key_key(after)), successor(_START)):
         name, _, rest = row_key[1:].partition(b"\x00")
         yield name.decode(), not rest, value
 
 
 def listed_keys(rows: Reader, after: str = "") -> Iterator[ListedKey]:
-    """Each name after `after` that has a key or a use."""
+    """Yield each named key whose name sorts after `after`, with its use counts. Removed keys are included while they
+    still have uses."""
     for name, group in groupby(named_key_rows(rows, after), itemgetter(0)):
         values = [(is_key, value) for _, is_key, value in group]
         key = next((_decode_key(value) for is_key, value in values if is_key), None)
@@ -71,7 +76,7 @@ def listed_keys(rows: Reader, after: str = "") -> Iterator[ListedKey]:
 
 
 def object_in(rows: Reader, row_key: bytes, row: Version | Upload, named_key: str) -> Keyless:
-    """Names the version or upload of a row."""
+    """Return the bucket, key and version or upload id of a row whose named key is missing, for a report."""
     found = rows.get(bytes([Kind.BUCKET]) + row_key[1:VERSION_HEAD_BYTES])
     bucket = "" if found is None else decode_bucket(found).name
     if isinstance(row, Upload):

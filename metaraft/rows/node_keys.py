@@ -1,4 +1,4 @@
-"""Rows of the registry, the shared files and the states of hosts. Pure reads."""
+"""The rows of the registry of node keys, of the files that all hosts share, and of each host's state."""
 
 import msgspec
 
@@ -35,6 +35,7 @@ def host_states(rows: Reader) -> tuple[HostState, ...]:
 
 
 def forget_hosts(rows: Rows) -> None:
-    """Delete all these rows, for a restored cluster: it has other hosts, with other keys."""
+    """Delete the key registry, the shared files and the host states. A restored cluster needs this, because it has
+    other hosts with other keys."""
     for key, _ in list(rows.scan(TRUST, successor(TRUST))):
         rows.delete(key)

@@ -1,4 +1,4 @@
-"""Rows with changes that are never stored, for the query `Rehearse`."""
+"""An overlay of uncommitted changes on top of the stored rows, for dry runs (the query `Rehearse`)."""
 
 import heapq
 from collections.abc import Iterator
@@ -8,7 +8,8 @@ from metaraft.rows.schema import Reader
 
 
 class Overlay:
-    """Implements `metaraft.rows.schema.Rows`. It notes what is `written`, and the ranges of keys that are `read`."""
+    """Implements `metaraft.rows.schema.Rows` for a dry run, without storing any change. It records the changes in
+    `written`, and the key ranges that were read in `read`."""
 
     def __init__(self, stored: Reader, changes: RowChanges) -> None:
         self._stored = stored

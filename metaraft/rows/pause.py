@@ -1,4 +1,5 @@
-"""The row that pauses a restored cluster until `trilith resume`. Only a restore writes it, at any level. Pure reads."""
+"""The row that pauses a restored cluster until `trilith resume` is run. Only a restore writes the row, at any feature
+level."""
 
 from metaraft.rows.schema import Kind, Reader, prefix
 
@@ -6,5 +7,6 @@ PAUSE_KEY = prefix(Kind.PAUSE)
 
 
 def is_paused(rows: Reader) -> bool:
-    """Whether the work that reaches other systems or deletes data is paused."""
+    """Return whether the cluster is paused after a restore. While it is, work that contacts other systems or deletes
+    data does not run."""
     return rows.get(PAUSE_KEY) is not None

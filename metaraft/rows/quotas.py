@@ -1,4 +1,4 @@
-"""Finds the QUOTA rows, decides whether a change fits, and measures what they count. Pure reads."""
+"""Finds quotas, decides whether a change fits into them, and measures their usage. Only reads rows."""
 
 from collections.abc import Iterable, Iterator
 
@@ -27,50 +27,57 @@ _decode_twins = msgspec.msgpack.Decoder(tuple[int, ...]).decode
 
 
 def bucket_quota_key(bucket: Bucket) -> bytes:
-    """Key of the QUOTA row of a bucket."""
+    """Return the row key of a bucket's quota."""
     return space_key(bucket.space, Kind.QUOTA) + b"b" + bucket.name.encode()
 
 
 def account_quota_key(space: int, account: str) -> bytes:
-    """Key of the QUOTA row of an account."""
+    """Return the row key of an account's quota."""
     return space_key(space, Kind.QUOTA) + b"u" + account.encode()
 
 
 def quota_keys(bucket: Bucket) -> tuple[bytes, bytes]:
-    """Keys of the QUOTA rows that may apply to a bucket."""
+    """Return the row keys of the two quotas that may apply to a bucket: its own, and its owner's."""
     return bucket_quota_key(bucket), account_quota_key(bucket.space, bucket.owner)
 
 
 def quotas_of(rows: Reader, bucket: Bucket) -> list[tuple[bytes, Quota]]:
-    """The quotas that apply to a bucket, with the keys of their rows."""
+    """Return the row key and the value of each quota that applies to a bucket."""
     if not bucket.limited:
         return []
     return [(key, decode_quota(row)) for key in quota_keys(bucket) if (row := rows.get(key)) is not None]
 
 
 def twin_key(bucket: Bucket, revision: int | None = None) -> bytes:
-    """Key of the TWIN row of a version, or of the row with the usage that the bucket's twins do not count."""
+    """Return the key of the row that lists a version's twins, which are restored versions that share its content.
+
+    Without a revision, return the key of the row with the total usage that the bucket's quotas do not count because of
+    twins.
+    """
     return bucket_key(bucket.space, bucket.bucket_id, Kind.TWIN) + (b"" if revision is None else revision.to_bytes(8))
 
 
 def twins_of(rows: Reader, bucket: Bucket, revision: int) -> tuple[int, ...]:
-    """The revisions of the other versions that count together with this one."""
+    """Return the revisions of a version's twins: the other versions that share its content through a restore. Quotas
+    count them all once."""
     row = rows.get(twin_key(bucket, revision))
     return () if row is None else _decode_twins(row)
 
 
 def restores_as_twin(rows: Reader, level: int, bucket: Bucket, revision: int) -> bool:
-    """Whether the restore of a version needs no room."""
+    """Return whether a restored copy of a version would be counted together with its source, and so needs no free
+    quota."""
     return level >= 4 and bucket.limited and len(twins_of(rows, bucket, revision)) < TWINS_MAX
 
 
 def frees_room(rows: Reader, bucket: Bucket, revision: int) -> bool:
-    """Whether the quotas count less once the version with this revision has ended."""
+    """Return whether removing the version with this revision lowers the quota usage."""
     return not is_covered(bucket, revision) and not twins_of(rows, bucket, revision)
 
 
 def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed | None:
-    """The refusal QuotaExceeded if a net change of this many bytes and objects does not fit, or None."""
+    """Return the error QuotaExceeded if adding `size` bytes and `objects` objects would exceed a quota of the bucket,
+    or None."""
     for _, quota in quotas_of(rows, bucket):
         for unit, more, used, limit in (
             ("bytes", size, quota.used.bytes, quota.limit.bytes),
@@ -86,7 +93,8 @@ def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed 
 
 
 def upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
-    """The bytes of unfinished uploads that count against one of a bucket's quotas: all that are not in versions."""
+    """Return how many bytes of a quota's usage belong to unfinished uploads. This is the usage that no version accounts
+    for."""
     of_bucket = bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE)
     row = rows.get(of_bucket if quota.kind == "bucket" else owner_key(bucket.space, bucket.owner))
     buckets = [bucket] if quota.kind == "bucket" else _with_preserved(rows, bucket.space, bucket.owner)
@@ -95,7 +103,8 @@ def upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
 
 
 def _beside_versions(rows: Reader, bucket: Bucket) -> Usage:
-    """What a bucket counts for its preserved versions, less what its twins do not count."""
+    """Return the quota usage of a bucket's preserved versions, minus the usage of restored versions that are counted
+    only once."""
     kept, shared = preserved_usage(rows, preserved_usage_key(bucket)), preserved_usage(rows, twin_key(bucket))
     return Usage(kept.bytes - shared.bytes, kept.objects - shared.objects)
 
@@ -112,14 +121,15 @@ def _with_preserved(rows: Reader, space: int, owner: str) -> list[Bucket]:
 
 
 def buckets_under(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:
-    """The buckets to which a QUOTA row applies. Reads all buckets."""
+    """Return the buckets that the quota with this row key applies to. Reads all buckets."""
     start = space_key(space, Kind.BUCKET)
     buckets = (decode_bucket(row) for _, row in rows.scan(start, successor(start)))
     return [bucket for bucket in buckets if quota_key in quota_keys(bucket)]
 
 
 def counted(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
-    """What a bucket counts against a quota, with one item for its versions and one for each additional row."""
+    """Yield the items that add up to a bucket's quota usage: one for all its versions, and one for each unfinished
+    upload and each part."""
     row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
     yield total((Usage() if row is None else _decode_usage(row), _beside_versions(rows, bucket)))
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
@@ -130,7 +140,7 @@ def counted(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
 
 
 def total(items: Iterable[Usage]) -> Usage:
-    """The sum."""
+    """Return the sum of usage values."""
     size = objects = 0
     for item in items:
         size, objects = size + item.bytes, objects + item.objects
@@ -138,7 +148,8 @@ def total(items: Iterable[Usage]) -> Usage:
 
 
 def wrong_quotas(rows: Reader, space: int) -> Iterator[str]:
-    """Describe each quota whose count differs from what its buckets have, or which one of its buckets escapes."""
+    """Yield a message for each quota whose stored usage is wrong, and for each bucket that is not marked as limited
+    although it has a quota."""
     start = space_key(space, Kind.QUOTA)
     stored = {key: decode_quota(row) for key, row in rows.scan(start, successor(start))}
     found = dict.fromkeys(stored, Usage())

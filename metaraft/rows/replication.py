@@ -1,4 +1,4 @@
-"""The rows of bucket replication: their keys, and how they are read and written. Pure."""
+"""The row keys of bucket replication, and functions that read and write these rows. Does no I/O."""
 
 from collections.abc import Iterator
 from functools import lru_cache
@@ -14,7 +14,8 @@ from metaraft.rows.schema import REVISION_MAX, Kind, Reader, Rows, bucket_key, s
 
 decode_waiting = msgspec.msgpack.Decoder(Waiting).decode
 _decode_link = msgspec.msgpack.Decoder(Link).decode
-_decode_rules = lru_cache(maxsize=16)(msgspec.msgpack.Decoder(Rules).decode)  # each write to the bucket needs them
+# Cached, because each write to a replicated bucket needs its rules.
+_decode_rules = lru_cache(maxsize=16)(msgspec.msgpack.Decoder(Rules).decode)
 
 
 def rules_key(bucket: Bucket) -> bytes:
@@ -38,22 +39,26 @@ def _ancestors_key(space: int) -> bytes:
 
 
 def backlog_key(space: int, link: int, index: bytes = b"") -> bytes:
-    """The prefix of all rows of a backlog, or of those by key (`k`), by date (`d`), or of the express keys (`e`)."""
+    """Return the key prefix of a replication backlog, or of one of its indexes.
+
+    `index` is `k` for the entries by object key, `d` for the index by date, and `e` for the keys that have priority.
+    """
     return bucket_key(space, link, Kind.BACKLOG) + index
 
 
 def waiting_key(space: int, link: int, key: str, revision: int) -> bytes:
-    """Key of a version in a backlog. The oldest version of an object comes first."""
+    """Return the row key of a version's entry in a replication backlog. The oldest version of an object sorts first."""
     return backlog_key(space, link, b"k") + key.encode() + b"\x00" + revision.to_bytes(8)
 
 
 def express_key(space: int, link: int, key: str) -> bytes:
-    """Key of the empty row that lets an object's waiting versions go before the existing versions of others."""
+    """Return the key of the empty row that gives an object priority in a replication backlog over the existing versions
+    of other objects."""
     return backlog_key(space, link, b"e") + key.encode() + b"\x00"
 
 
 def date_key(space: int, link: int, waiting: Waiting) -> bytes:
-    """Key of the empty row that orders a version by how long it has waited."""
+    """Return the key of the empty row that indexes a backlog entry by the time since which it has waited."""
     return backlog_key(space, link, b"d") + waiting.since_ms.to_bytes(8) + waiting.revision.to_bytes(8)
 
 
@@ -68,7 +73,7 @@ def find_link(rows: Reader, space: int, link: int) -> Link | None:
 
 
 def links_of(rows: Reader, bucket: Bucket) -> Iterator[Link]:
-    """The links that a bucket's rules use."""
+    """Yield the replication links of a bucket, one for each target of its rules."""
     for link_id in bucket.replication:
         link = find_link(rows, bucket.space, link_id)
         assert link is not None, "the links of a bucket exist"
@@ -86,25 +91,27 @@ def find_waiting(rows: Reader, space: int, link: int, key: str, revision: int) -
 
 
 def next_waiting(rows: Reader, space: int, link: int, key: str, after: int = 0) -> Waiting | None:
-    """The oldest waiting version of an object with a revision above `after`."""
+    """Return the oldest backlog entry of an object whose revision is above `after`, or None."""
     row = rows.first(waiting_key(space, link, key, after + 1), waiting_key(space, link, key, REVISION_MAX))
     return None if row is None else decode_waiting(row[1])
 
 
 def oldest_ms(rows: Reader, space: int, link: int) -> int | None:
-    """The date since which the oldest version of a backlog waits."""
+    """Return the time since which the oldest entry of a replication backlog has waited, or None if the backlog is
+    empty."""
     start = backlog_key(space, link, b"d")
     row = rows.first(start, successor(start))
     return None if row is None else int.from_bytes(row[0][len(start) :][:8])
 
 
 def is_unsearched(link: Link, versions: bytes) -> bool:
-    """Whether the search for existing versions has yet to pass an object, given by its `versions_key`."""
+    """Return whether the scan for existing versions to replicate has not yet passed an object. `versions` is the
+    object's `versions_key`."""
     return link.scan is not None and link.scan < successor(versions)
 
 
 def ancestors(rows: Reader, space: int) -> tuple[Ancestor, ...]:
-    """The clusters that this one was restored from, the oldest first."""
+    """Return the clusters that this cluster was restored from, oldest first."""
     return tuple(msgspec.msgpack.decode(value, type=Ancestor) for _, value in rows_below(rows, _ancestors_key(space)))
 
 
@@ -123,6 +130,7 @@ def forget_differences(rows: Rows, space: int, link: int) -> None:
 
 
 def replace_verification(rows: Rows, space: int, link: Link, new: Verification | None) -> None:
-    """Store a link with a verification that has yet to take its first step, or with none."""
+    """Store a link with a newly started verification, or with none, and delete the differences that the previous
+    verification found."""
     forget_differences(rows, space, link.link_id)
     rows.put(link_key(space, link.link_id), encode_row(replace(link, verification=new)))

@@ -1,13 +1,14 @@
-"""The results of recent commands by idempotency key, by which a repeated command has no second effect. Pure.
+"""Stores the results of recent commands by idempotency key, so that a repeated command has no second effect. Does no
+I/O.
 
 * The results of one log entry are stored in *one* row. The row's key is the minute in which the last of these results
-  expires, followed by a running number. So a commit costs no random write.
-* From level 3 on, additional entries add their results to the newest row while it is small and has their minute. That
-  row is written once per transaction, so a member that catches up writes one row for many entries.
-* Each entry deletes at most `SWEEP_ROWS` expired rows, which is more than it adds. From level 3 on an expired result
-  does not count, even if its row is still there.
-* The minutes are those of `State.results_ms`, so a wall clock that is ahead does not shorten the time for a retry.
-* An index in memory maps idempotency keys to the rows. It is rebuilt at start, so it is not part of the replicated
+  expires, followed by a sequence number. So a commit needs no random write.
+* From feature level 3 on, later entries add their results to the newest row while that row is small and expires in the
+  same minute. The row is written once per transaction, so a member that catches up writes one row for many entries.
+* Each entry deletes at most `SWEEP_ROWS` expired rows, which is more than it adds. From feature level 3 on, an expired
+  result is ignored, even if its row still exists.
+* Expiry uses the clock `State.results_ms`, so a wall clock that is ahead does not shorten the time for a retry.
+* An index in memory maps idempotency keys to the rows. It is rebuilt at startup, so it is not part of the replicated
   state.
 """
 
@@ -19,28 +20,34 @@ import msgspec
 from metaraft.rows.schema import Kind, Rows, State, prefix, results_key, successor
 
 SWEEP_ROWS = 4
-"""Expired rows that one entry deletes."""
+"""The maximum number of expired result rows that are deleted when one log entry is applied."""
 
 SHARING_LEVEL = 3
 
 SHARED_BYTES_MAX = 1024
-"""A row with this many bytes of keys and results takes no additional ones (LMDB keeps it within its page)."""
+"""The size at which a row of results stops accepting the results of more entries. A row of this size still fits within
+an LMDB page."""
 
 _MINUTE_MS = 60_000
 _START = prefix(Kind.RESULTS)
 _STOP = successor(_START)
 
 _unpack_key = struct.Struct(">xQQ").unpack
-_encode = msgspec.msgpack.Encoder().encode  # the results in a row are encoded already
+# `encode_row` is not needed, because the results in a row are already encoded.
+_encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
 
 
 class KeptResults:
-    """The kept results in `rows`, which are consistent only after `flush`. `turn` is that of their `State`."""
+    """The results of recent commands, stored in `rows` by idempotency key.
+
+    The rows are consistent only after `flush`. `turn` is `State.turn`, the sequence number of the newest row of
+    results.
+    """
 
     def __init__(self, rows: Rows, turn: int) -> None:
         self._rows = rows
-        self._row_keys: dict[bytes, bytes] = {}  # by idempotency key
+        self._row_keys: dict[bytes, bytes] = {}  # maps an idempotency key to the key of the row with its result
         self._begin_row(b"", -1)
         self._first_expiry_ms = self._find_first_expiry_ms()
         for row_key, row in rows.scan(_START, _STOP):
@@ -56,14 +63,15 @@ class KeptResults:
         return len(self._row_keys)
 
     def recall(self, key: bytes, state: State) -> bytes | None:
-        """The encoded result that an earlier entry has kept under an idempotency key."""
+        """Return the encoded result that is stored under an idempotency key, or None if there is none or it has
+        expired."""
         row_key = self._row_keys.get(key)
         if row_key is None or (state.level >= SHARING_LEVEL and _expiry_ms(row_key) <= state.results_ms):
             return None
         return self._newest[key] if row_key == self._newest_key else dict(self._stored(row_key))[key]
 
     def keep(self, results: dict[bytes, bytes], expiry_ms: int, state: State) -> None:
-        """Keep the encoded results of one entry until this state time at least."""
+        """Store the encoded results of one log entry by idempotency key, at least until the state time `expiry_ms`."""
         minute = -(-(expiry_ms - state.gained_ms) // _MINUTE_MS)
         if minute != self._newest_minute or self._newest_bytes >= SHARED_BYTES_MAX or state.level < SHARING_LEVEL:
             self.flush()
@@ -74,7 +82,7 @@ class KeptResults:
         self._is_written = False
 
     def sweep(self, state: State) -> None:
-        """Delete rows whose minute has passed, at most `SWEEP_ROWS`."""
+        """Delete up to `SWEEP_ROWS` rows of expired results."""
         swept = 0
         while self._first_expiry_ms <= state.results_ms and swept < SWEEP_ROWS:
             self.flush()
@@ -82,14 +90,15 @@ class KeptResults:
             assert oldest is not None, "a row expires"
             row_key, row = oldest
             for key, _ in _decode(row):
-                if self._row_keys.get(key) == row_key:  # else the key was used again after it had expired
+                # Skips an idempotency key that was reused after it expired, and so is in a newer row.
+                if self._row_keys.get(key) == row_key:
                     del self._row_keys[key]
             self._rows.delete(row_key)
             self._first_expiry_ms = self._find_first_expiry_ms()
             swept += 1
 
     def flush(self) -> None:
-        """Write the newest row, if it has changed."""
+        """Write the newest row of results, if it has changed."""
         if not self._is_written:
             self._rows.put(self._newest_key, _encode(list(self._newest.items())))
             self._is_written = True

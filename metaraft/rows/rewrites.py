@@ -1,4 +1,4 @@
-"""Keys and lookups of the rows that `metaraft.state.rewrites` writes. Pure reads."""
+"""The row keys and lookups of the rewrite queue, which `metaraft.state.rewrites` writes. Only reads rows."""
 
 from collections.abc import Iterator
 
@@ -27,19 +27,23 @@ decode_progress = msgspec.msgpack.Decoder(RewriteProgress).decode
 
 
 def queued_key(version_row: bytes) -> bytes:
-    """Key of the REWRITE row for the key of a VERSION row or a PAST row. So an ended version stays queued."""
+    """Return the key of a version's entry in the rewrite queue.
+
+    The key is the same for a live and a preserved version, so a version stays queued when it is preserved for a
+    snapshot.
+    """
     return _REWRITE + version_row[1:]
 
 
 def find_version(rows: Reader, bucket: Bucket, key: str, revision: int) -> tuple[bytes, bytes] | None:
-    """The VERSION row or PAST row of the version that a command or a query of a rewrite names."""
+    """Return the row of the live or preserved version with this key and revision, or None."""
     if invalid_key(key, key.encode()) is not None or not 0 < revision <= REVISION_MAX:
         return None
     return stored_version(rows, version_key(versions_key(bucket.space, bucket.bucket_id, key.encode()), revision))
 
 
 def find_queued(rows: Reader, version_row: bytes) -> Queued | None:
-    """The REWRITE row of a version."""
+    """Return a version's entry in the rewrite queue, or None if it is not queued."""
     row = rows.get(queued_key(version_row))
     return None if row is None else decode_queued(row)
 
@@ -49,13 +53,14 @@ def progress_key(bucket: Bucket) -> bytes:
 
 
 def find_progress(rows: Reader, bucket: Bucket) -> RewriteProgress | None:
-    """None if no version of the bucket was ever queued."""
+    """Return the totals of a bucket's rewrite queue, or None if the bucket has no such row."""
     row = rows.get(progress_key(bucket))
     return None if row is None else decode_progress(row)
 
 
 def heads_of(rows: Reader, space: int, body: Body) -> Iterator[Part | PartHead]:
-    """The parts of a body in order, without reading rows of references."""
+    """Yield the parts of an object's body in order. For a multipart upload, yield only the part heads, without reading
+    the chunk references."""
     if isinstance(body, Parts):
         yield from body.parts
     elif isinstance(body, Assembled):

@@ -1,16 +1,16 @@
-"""Row format of the metadata: the kinds of rows, their keys and their values. Pure; every format on disk starts here.
+"""Defines the on-disk format of the metadata: the kinds of rows, their keys and their values. Does no I/O.
 
 Kinds and their keys (big-endian integers, so byte order is the order of numbers; `0x00` is one NUL byte):
 
 | kind | key | value |
 |---|---|---|
-| LOCAL | word | state of this member's own file: format, applied index, landmarks. Not in the set hash |
-| STATE | | `State`: state time, turn, level, next bucket id |
+| LOCAL | name | state of this member's own file, such as its format and applied index. Not in the set hash |
+| STATE | | `State`: state time, number of the newest RESULTS row, feature level, next bucket id |
 | SPACE | space | `Space`: revision, horizon |
 | NAME | bucket name | `Name`: space and bucket id |
 | BUCKET | space, bucket id | `Bucket` |
 | DISK | disk id | `Disk` |
-| RESULTS | expiry minute, turn | results of one or more entries by idempotency key |
+| RESULTS | expiry minute, sequence number | results of one or more entries by idempotency key |
 | USER | name | `User` |
 | USER_ID | canonical id | name of the user, empty if it was a deleted root user: that id is never reused |
 | USER_EMAIL | email | name of the user |
@@ -45,7 +45,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | PART | space, upload id, number | `PartHead` of an upload, or of the object completed from it |
 | PART_CHUNKS | space, upload id, number | that part's `ChunkRef`s, which a completion need not read |
 | ASSEMBLY | space, upload id | `Assembly`: how many versions reference these parts, and what the first one was |
-| CONVERSION | space, bucket id, number | `Conversion`: rows that may have another scheme than their bucket |
+| CONVERSION | space, bucket id, number | `Conversion`: rows that may not have their bucket's scheme yet |
 | REWRITE | as VERSION | `Queued`: a version that must be stored again, with its draft |
 | REWRITE_PROGRESS | space, bucket id | `RewriteProgress`, unless it is empty |
 | LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
@@ -62,7 +62,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | PAUSE | | empty: the cluster was restored, and not yet resumed |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
 | REPLICATION | space, `d` and link id, or `a` and revision | some `Difference`s of a link; an `Ancestor` |
-| BACKLOG | space, link id, `e`, key, `0x00` | empty: a waiting key that goes first |
+| BACKLOG | space, link id, `e`, key, `0x00` | empty: a key that has priority in the backlog |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
 | FEED | space, bucket id | `Feed`; without a bucket id, the `ChangedFeeds` of the space |
@@ -70,7 +70,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |
 | ZERO | space, zero_since, scheme, chunk id | empty: the chunks without references, oldest first |
-| STRIPE | space, scheme, chunk id | `Stripe`: a chunk of a coded scheme, whose fragments have CHUNK rows |
+| STRIPE | space, scheme, chunk id | `Stripe`: an erasure-coded chunk, whose fragments have CHUNK rows |
 
 Rules:
 * An object key has 1 to 1,024 bytes of UTF-8 and no U+0000, so the NUL after it sorts before any longer key.
@@ -93,10 +93,10 @@ from metaraft.protocol.clock import Clock
 from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
 
 SCHEMA = 1
-"""Version of the row formats. A store with another schema is refused."""
+"""The version of the row formats. A database with another version cannot be opened."""
 
 LEVEL = 6
-"""Highest feature level that this program knows."""
+"""The highest feature level that this release supports."""
 
 REVISION_MAX = (1 << 64) - 1
 DISK_ID_BYTES = 16
@@ -106,7 +106,7 @@ SCHEME_BYTES = 3
 
 
 class Kind(enum.IntEnum):
-    """First byte of every row's key."""
+    """The kind of a row, which is the first byte of its key."""
 
     LOCAL = 0x00
     STATE = 0x01
@@ -190,10 +190,14 @@ class Kind(enum.IntEnum):
 
 
 class State(msgspec.Struct, array_like=True):
-    """Cluster-wide state. `turn` counts the rows of results that were begun. `access_revision` rises with each
-    change of access rules. At level 1 the access revision is 0, which means unknown. From level 3 on there is a
-    `clock`, and `host_changes` counts the changes of DISK and TRUST rows. From level 5 on, `gained_ms` is the sum of
-    all that state time has advanced beyond the time that the leaders have measured."""
+    """The cluster-wide state of the state machine.
+
+    * `turn` is the sequence number of the newest row of command results.
+    * `access_revision` rises with each change of access rules. At feature level 1 it is 0, which means unknown.
+    * From level 3 on, `clock` is set, and `host_changes` counts the changes of DISK and TRUST rows.
+    * From level 5 on, `gained_ms` is the total by which the state time has advanced more than the elapsed time that the
+      leaders measured.
+    """
 
     state_time_ms: int = 0
     turn: int = 0
@@ -210,22 +214,22 @@ class State(msgspec.Struct, array_like=True):
 
     @property
     def results_ms(self) -> int:
-        """The time by which the results of commands expire. It runs no faster than state time or real time."""
+        """The clock by which stored command results expire. It runs no faster than the state time or real time."""
         return self.state_time_ms - self.gained_ms
 
     @property
     def date_ms(self) -> int:
-        """The date of what is written now."""
+        """The timestamp that objects and other records get if they are written now."""
         return self.state_time_ms if self.clock is None else self.clock.date_ms(self.state_time_ms)
 
     @property
     def passed_ms(self) -> int:
-        """The latest time that has certainly come, by which retention ends."""
+        """The latest time that has verifiably passed. Object lock retention ends by this clock."""
         return self.state_time_ms if self.clock is None else self.clock.passed_ms
 
     @property
     def expiry_ms(self) -> int:
-        """The time by which lifecycle rules act."""
+        """The current time for lifecycle rules, which decides when objects expire or transition."""
         return self.state_time_ms if self.clock is None else self.clock.for_expiry.passed_ms
 
 
@@ -235,8 +239,8 @@ class Space(msgspec.Struct, array_like=True):
 
 
 class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
-    """The steward's lease: its holder, and when it was last renewed, in state time. Epoch 0: there was no steward
-    yet."""
+    """The steward lease: its holder, and the state time of its last renewal. The epoch is 0 if there has been no
+    steward yet."""
 
     epoch: int = 0
     holder: str = ""
@@ -244,22 +248,25 @@ class LeaseRow(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Name(msgspec.Struct, frozen=True, array_like=True):
-    """The bucket that a name refers to."""
+    """The value of a NAME row: the space and the id of the bucket that has the name."""
 
     space: int
     bucket_id: int
 
 
 class PartRows(msgspec.Struct, frozen=True, array_like=True):
-    """Names parts of an upload that have rows of their own. `numbers` ascend, and None means all parts."""
+    """A reference to parts of a multipart upload, which are stored in separate rows. `numbers` has the part numbers in
+    ascending order, or is None for all parts."""
 
     upload_id: bytes
     numbers: tuple[int, ...] | None = None
 
 
 class Trash(msgspec.Struct, frozen=True, array_like=True):
-    """What one mutation removed from a bucket, with the references that are still to be removed. `revision` is that of
-    the removed version, or 0 if only parts of an upload were removed."""
+    """The data that one mutation removed from a bucket, whose chunk references still have to be released.
+
+    `revision` is the revision of the removed version, or 0 if only parts of an upload were removed.
+    """
 
     bucket_id: int
     key: str
@@ -269,8 +276,10 @@ class Trash(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Assembly(msgspec.Struct, frozen=True, array_like=True):
-    """Counts the versions that reference the parts of a completed upload. `count` is never 0. The draft of a
-    rewrite has such a row too, with a count of 1.
+    """The reference count of the parts of a completed multipart upload.
+
+    `count` is the number of versions that reference the parts, and is never 0. The draft of a rewrite has such a row
+    too, with a count of 1.
 
     `revision`, `existed` and `versioning` describe how the first of these versions was created. `bucket_id` is the
     bucket that has all the versions. It is 0 if there is only one version, or if the versions are in several buckets.
@@ -286,8 +295,11 @@ class Assembly(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Conversion(msgspec.Struct, frozen=True, array_like=True):
-    """A range [start, stop) of version rows or upload rows whose parts may have another scheme than their bucket. In
-    the first row of the range, the parts up to the number `part` are already converted."""
+    """A range [start, stop) of version rows or upload rows that still have to be converted to the scheme of their
+    bucket.
+
+    In the first row of the range, the parts up to the number `part` are already converted.
+    """
 
     start: bytes
     stop: bytes
@@ -295,16 +307,18 @@ class Conversion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Reader(Protocol):
-    """Read access to the rows, for queries. Every value is verified by its CRC: Corrupt (RowRot) otherwise."""
+    """Read access to the rows, for queries. Every value is verified by its CRC, and a mismatch raises Corrupt
+    (RowRot)."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value, or None."""
+        """Return the value of the row with this key, or None."""
 
     def first(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
-        """The first row of [start, stop), or None."""
+        """Return the key and the value of the first row in the range [start, stop), or None."""
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The rows of [start, stop) in order. Nothing may be written before the iterator is dropped."""
+        """Iterate over the rows in the range [start, stop) in key order. Nothing may be written until the iterator is
+        dropped."""
 
 
 class Rows(Reader, Protocol):
@@ -338,17 +352,18 @@ VERSION_TAIL_BYTES = 1 + _REVISION.size
 
 
 def prefix(kind: Kind) -> bytes:
-    """The prefix of all keys of a kind."""
+    """Return the key prefix of all rows of a kind."""
     return bytes([kind])
 
 
 def space_key(space: int, kind: Kind = Kind.SPACE) -> bytes:
-    """Key of a space's row, or prefix of all keys of a kind in the space."""
+    """Return the row key of a space. With another `kind`, return the key prefix of the space's rows of that kind."""
     return _SPACE.pack(kind, space)
 
 
 def bucket_key(space: int, bucket_id: int, kind: Kind = Kind.BUCKET) -> bytes:
-    """Key of a bucket's row or of its usage row. For VERSION, UPLOAD and similar kinds, the prefix of its rows."""
+    """Return the row key of a bucket. With another `kind`, return the key or key prefix of the bucket's rows of that
+    kind."""
     return _BUCKET.pack(kind, space, bucket_id)
 
 
@@ -361,7 +376,7 @@ def disk_key(disk_id: bytes) -> bytes:
 
 
 def owner_key(space: int, owner: str) -> bytes:
-    """Key of an owner's usage in a space."""
+    """Return the key of the row with an owner's usage in a space."""
     return _SPACE.pack(Kind.OWNER_USAGE, space) + owner.encode()
 
 
@@ -374,12 +389,12 @@ def user_key(name: str) -> bytes:
 
 
 def user_id_key(canonical_id: str) -> bytes:
-    """Key of the row that maps a canonical id to a user name."""
+    """Return the key of the row that maps a canonical id to a user name."""
     return b"\x08" + canonical_id.encode()
 
 
 def user_email_key(email: str) -> bytes:
-    """Key of the row that maps an email address to a user name."""
+    """Return the key of the row that maps an email address to a user name."""
     return b"\x09" + email.encode()
 
 
@@ -388,42 +403,44 @@ def access_key_key(access_key: str) -> bytes:
 
 
 def user_keys_key(name: str) -> bytes:
-    """Prefix of the rows that list a user's access keys."""
+    """Return the key prefix of the rows that list a user's access keys."""
     return b"\x0b" + name.encode() + b"\x00"
 
 
 def versions_key(space: int, bucket_id: int, key: bytes) -> bytes:
-    """Prefix of the keys of all versions of an object."""
+    """Return the key prefix of the rows of all versions of an object."""
     return _BUCKET.pack(0x20, space, bucket_id) + key + b"\x00"
 
 
 def version_key(versions: bytes, revision: int) -> bytes:
-    """Key of one version; `versions` is the result of `versions_key`."""
+    """Return the row key of one version of an object. `versions` is the result of `versions_key`."""
     return versions + _REVISION.pack(REVISION_MAX - revision)
 
 
 def object_key_of(row_key: bytes) -> str:
-    """The object key in the key of a version."""
+    """Return the object key that is contained in the row key of a version."""
     return row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode()
 
 
 def versions_stop(versions: bytes) -> bytes:
-    """The least key after all versions of an object."""
+    """Return the lowest row key that sorts after all versions of an object. `versions` is the result of
+    `versions_key`."""
     return versions[:-1] + b"\x01"
 
 
 def null_key(space: int, bucket_id: int, key: bytes) -> bytes:
-    """Key of the row with the revision of an object's null version."""
+    """Return the key of the row that stores the revision of an object's null version."""
     return _BUCKET.pack(Kind.NULL, space, bucket_id) + key + b"\x00"
 
 
 def upload_key(space: int, bucket_id: int, key: bytes, upload_id: bytes) -> bytes:
-    """Key of an upload in progress."""
+    """Return the row key of a multipart upload in progress."""
     return _BUCKET.pack(Kind.UPLOAD, space, bucket_id) + key + b"\x00" + upload_id
 
 
 def part_key(space: int, upload_id: bytes, number: int, kind: Kind = Kind.PART) -> bytes:
-    """Key of a part of an upload, or (PART_CHUNKS) of its chunks."""
+    """Return the row key of a part of an upload. With the kind PART_CHUNKS, return the row key of the part's chunk
+    references."""
     return _SPACE.pack(kind, space) + upload_id + _NUMBER.pack(number)
 
 
@@ -432,33 +449,34 @@ def assembly_key(space: int, upload_id: bytes) -> bytes:
 
 
 def parts_key(space: int, upload_id: bytes) -> bytes:
-    """Prefix of the keys of all parts of an upload."""
+    """Return the key prefix of all parts of an upload."""
     return _SPACE.pack(Kind.PART, space) + upload_id
 
 
 def part_number(row_key: bytes) -> int:
-    """The number in a part's key."""
+    """Return the part number that is contained in the row key of a part."""
     number: int = _NUMBER.unpack(row_key[-_NUMBER.size :])[0]
     return number
 
 
 def trash_key(space: int, revision: int) -> bytes:
-    """Key of the trash row of the mutation with this revision."""
+    """Return the key of the trash row of the mutation with this revision."""
     return _BUCKET.pack(Kind.TRASH, space, revision)
 
 
 def conversion_key(space: int, bucket_id: int, number: int) -> bytes:
-    """Key of a conversion in a bucket. Conversions with low numbers sort first."""
+    """Return the row key of a pending conversion in a bucket. Conversions with low numbers sort first."""
     return bucket_key(space, bucket_id, Kind.CONVERSION) + _REVISION.pack(number)
 
 
 def conversion_bucket(row_key: bytes) -> bytes:
-    """Key of the bucket that a conversion is in."""
+    """Return the row key of the bucket that a conversion belongs to, given the conversion's row key."""
     return bytes([Kind.BUCKET]) + row_key[1:VERSION_HEAD_BYTES]
 
 
 def scheme_bytes(scheme: Scheme) -> bytes:
-    """A scheme as part of a key: `SCHEME_BYTES` long. The upper six bits of the first byte are the pool."""
+    """Encode a redundancy scheme as `SCHEME_BYTES` bytes, for use in a row key. The upper six bits of the first byte
+    are the disk pool."""
     if isinstance(scheme, Replicated):
         return bytes((scheme.pool << 2 | 1, scheme.n, 0))
     return bytes((scheme.pool << 2 | 2, scheme.k, scheme.m))
@@ -466,40 +484,41 @@ def scheme_bytes(scheme: Scheme) -> bytes:
 
 @lru_cache(maxsize=256)
 def parse_scheme(data: bytes) -> Scheme:
-    """The inverse of `scheme_bytes`."""
+    """Decode a redundancy scheme that `scheme_bytes` has encoded."""
     kind, first, second = data
     return Replicated(first, kind >> 2) if kind & 1 else Coded(first, second, kind >> 2)
 
 
 def chunk_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:
-    """`scheme` is the result of `scheme_bytes`."""
+    """Return the row key of a chunk. `scheme` is the result of `scheme_bytes`."""
     return _SPACE.pack(Kind.CHUNK, space) + scheme + chunk_id
 
 
 def stripe_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:
-    """`scheme` is the result of `scheme_bytes`."""
+    """Return the row key of the stripe of an erasure-coded chunk. `scheme` is the result of `scheme_bytes`."""
     return _SPACE.pack(Kind.STRIPE, space) + scheme + chunk_id
 
 
 def zero_key(space: int, zero_since: int, scheme: bytes, chunk_id: bytes) -> bytes:
-    """Key of the row for a chunk that has had no references since a revision."""
+    """Return the key of the ZERO row, which records that a chunk has had no references since the revision
+    `zero_since`."""
     return _BUCKET.pack(Kind.ZERO, space, zero_since) + scheme + chunk_id
 
 
 def results_key(expiry_minute: int, turn: int) -> bytes:
-    """Key of a row of results."""
+    """Return the key of a row of command results. `turn` is the row's sequence number."""
     return _TWO.pack(Kind.RESULTS, expiry_minute, turn)
 
 
 def successor(start: bytes) -> bytes:
-    """The least key after all keys with the prefix `start`."""
+    """Return the lowest key that sorts after all keys with the prefix `start`."""
     stripped = start.rstrip(b"\xff")
     assert stripped, "keys start with a kind, and no kind is 0xff"
     return stripped[:-1] + bytes([stripped[-1] + 1])
 
 
 def invalid_key(key: str, encoded: bytes) -> str | None:
-    """Why this is no valid object key, or None."""
+    """Return the reason why `key` is not a valid object key, or None if it is valid. `encoded` is the key in UTF-8."""
     if not 0 < len(encoded) <= KEY_BYTES_MAX:
         return f"a key has 1 to {KEY_BYTES_MAX} bytes of UTF-8, this one {len(encoded)}"
     if "\x00" in key:

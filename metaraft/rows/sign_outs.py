@@ -1,4 +1,4 @@
-"""The SIGN_OUT rows. Pure."""
+"""Reads and writes the rows that record signed-out console sessions. Does no I/O."""
 
 import msgspec
 
@@ -8,7 +8,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Kind, Reader, Rows, prefix
 
 _KEPT_S = 400 * 86_400
-"""Longer than any session lasts."""
+"""How long a sign-out of all sessions is kept. It is longer than any session lasts."""
 
 decode_sign_outs = msgspec.msgpack.Decoder(SignOuts).decode
 
@@ -23,11 +23,12 @@ def sign_outs_of(rows: Reader, owner: bytes) -> SignOuts:
 
 
 def sign_out_all(rows: Rows, now_s: int) -> None:
-    """End all sessions that were issued so far, by a row without an owner. Only a recovery does that."""
+    """Sign out all console sessions that have been issued so far, by writing a row without an owner. Only a recovery
+    calls this."""
     rows.put(sign_outs_key(b""), encode_row(SignOuts(((now_s + _KEPT_S, EVERY_SESSION),), now_s)))
 
 
 def sign_outs_in_force(rows: Reader, owner: bytes) -> SignOuts:
-    """The sign-outs of an owner, together with the last `sign_out_all`."""
+    """Return the signed-out sessions of an owner, including the effect of the last `sign_out_all`."""
     own, all_until_s = sign_outs_of(rows, owner), sign_outs_of(rows, b"").floor_s
     return SignOuts(((all_until_s, EVERY_SESSION), *own.ended), own.floor_s) if all_until_s else own

@@ -1,4 +1,4 @@
-"""The rows that `metaraft.state.slices` writes. Pure reads."""
+"""Reads the rows that assign slices of the background work to the stewards. `metaraft.state.slices` writes them."""
 
 import msgspec
 
@@ -10,11 +10,13 @@ SHARES_KEY = prefix(Kind.SHARES)
 RESERVATIONS_KEY = prefix(Kind.RESERVATIONS)
 
 LEASE_EPOCH_MAX = 1 << 32
-"""The epochs of shares lie above this number, so that none equals an epoch of the steward's lease."""
+"""The highest epoch of the steward lease. The epochs of work shares are above this number, so they never equal an epoch
+of the lease."""
 
 
 class Shares(msgspec.Struct, frozen=True, array_like=True):
-    """The stewards in the order of their arrival, and the highest epoch that a share has had."""
+    """The work shares of all stewards in the order in which the stewards joined, and the highest epoch that any share
+    has had."""
 
     held: tuple[HeldShare, ...] = ()
     epoch: int = LEASE_EPOCH_MAX
@@ -29,16 +31,22 @@ def shares_of(rows: Reader) -> Shares:
 
 
 def slices_of(rows: Reader, epoch: int) -> int:
-    """The slices that a command works on, once `fenced_by_share` has accepted its epoch. The epoch 0 and the epoch of
-    the lease stand for all slices, and a share that has ended has none."""
+    """Return the slices of the work that a command with this epoch covers, as a bit mask.
+
+    `fenced_by_share` must have accepted the epoch. The epoch 0 and the epoch of the lease cover all slices, and a share
+    that has ended covers none.
+    """
     if epoch <= LEASE_EPOCH_MAX:
         return ALL_SLICES
     return next((one.share.slices for one in shares_of(rows).held if one.share.epoch == epoch), 0)
 
 
 def share_to_list(rows: Reader, epoch: int | None) -> Share:
-    """The share whose work a query with this epoch lists. None comes from a release that knows no slices. From level 4
-    on, such a steward finds no work, and neither does one that holds only the lease."""
+    """Return the share of the background work that a query with this epoch may list.
+
+    `epoch` is None for a steward of a release that does not divide the work. From feature level 4 on, such a steward
+    gets no work, and neither does a steward that holds only the lease.
+    """
     lacks_share = epoch is None or 0 < epoch <= LEASE_EPOCH_MAX
     if lacks_share and feature_level(rows) >= SLICES_LEVEL:
         return NO_SHARE

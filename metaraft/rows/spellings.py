@@ -1,8 +1,8 @@
-"""Finds the rows whose names differ from a given name only in letter case. Pure reads.
+"""Finds the rows whose names differ from a given name only in letter case. Only reads rows.
 
-Names are stored as they were written, so all spellings of one name are scattered among other names. The search seeks
-from each row that it finds to the next possible spelling. So it reads a few rows as a rule, and no row twice. IAM's
-names have only ASCII letters.
+Names are stored as they were written, so the case variants of one name are scattered among other names. The search
+seeks from each row that it finds to the next possible variant. So it usually reads only a few rows, and never reads a
+row twice. IAM names contain only ASCII letters.
 """
 
 from metaraft.protocol.iam.model import IGNORED_CASE_LEVEL
@@ -10,7 +10,8 @@ from metaraft.rows.schema import Reader, successor
 
 
 def spellings(rows: Reader, start: bytes, name: str, level: int) -> list[str]:
-    """The names after the prefix `start` that count as equal to `name` at a feature level."""
+    """Return the stored names under the key prefix `start` that equal `name`, ignoring case if the feature `level` does
+    so."""
     wanted = name.encode()
     if level < IGNORED_CASE_LEVEL:
         return [] if rows.get(start + wanted) is None else [name]
@@ -25,8 +26,11 @@ def spellings(rows: Reader, start: bytes, name: str, level: int) -> list[str]:
 
 
 def stored_name(rows: Reader, start: bytes, name: str, level: int) -> str:
-    """The spelling in which a name is stored; `name` itself if there is none. Several spellings may exist from an
-    earlier level, and then each is found only as it is written."""
+    """Return the stored name that equals `name` except for letter case, or `name` itself if there is none.
+
+    Several case variants may exist from an earlier feature level. Each of them is then found only by its exact
+    spelling.
+    """
     if rows.get(start + name.encode()) is not None:
         return name
     found = spellings(rows, start, name, level)
@@ -34,7 +38,7 @@ def stored_name(rows: Reader, start: bytes, name: str, level: int) -> str:
 
 
 def _spelling_after(name: bytes, other: bytes) -> bytes | None:
-    """The least spelling of `name` that sorts after `other`, None if there is none."""
+    """Return the lowest case variant of `name` that sorts after `other`, or None if there is none."""
     upper, lower = name.upper(), name.lower()
     for at in reversed(range(len(name))):
         if other[:at].lower() == lower[:at]:

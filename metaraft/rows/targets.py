@@ -1,4 +1,5 @@
-"""Rows of targets: their keys, and lookups that queries and commands share. Pure reads."""
+"""The row keys of replication and notification targets, and the lookups that queries and commands share. Only reads
+rows."""
 
 import msgspec
 
@@ -16,11 +17,11 @@ def target_key(name: str) -> bytes:
 
 
 def find_target(rows: Reader, name: str) -> Target | Failed:
-    """The target of a name, which may have any length, or the refusal NoSuchTarget."""
+    """Return the target with this name, or the error NoSuchTarget if there is none. `name` may have any length."""
     row = rows.get(target_key(name)) if len(name) <= TARGET_NAME_BYTES_MAX else None
     return refused("NoSuchTarget", f"there is no target {name[:100]!r}") if row is None else _decode(row)
 
 
 def all_targets(rows: Reader) -> tuple[Target, ...]:
-    """All targets, in the order of their names."""
+    """Return all replication and notification targets, sorted by name."""
     return tuple(_decode(value) for _, value in rows.scan(_TARGETS, successor(_TARGETS)))

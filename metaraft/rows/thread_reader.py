@@ -1,7 +1,7 @@
-"""Reads a cold database in a thread, without ever holding the GIL while it waits for a page.
+"""Reads a database that is not in the page cache from a thread, without holding the GIL while it waits for a page.
 
-py-lmdb touches each 4,096th byte of a value without the GIL, and then copies the value with the GIL (`preload.h`). A
-long value begins after the header of a page, so that can miss its last page.
+py-lmdb touches every 4,096th byte of a value without the GIL, and then copies the value with the GIL (`preload.h`). A
+long value begins after a page header, so py-lmdb can miss the value's last page. This module loads that page first.
 """
 
 import time
@@ -16,9 +16,10 @@ from metaraft.rows.ordered_rows import OrderedRows
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 LISTING_S = 0.5
-"""A page of a listing ends after this time, and the client asks for the rest (far below an attempt)."""
+"""The time after which a page of a listing is cut off, so that the client requests the rest. It is far below the
+timeout of one attempt."""
 
-_UNLOCKED_BYTES = 2048  # hashlib releases the GIL for this many bytes
+_UNLOCKED_BYTES = 2048  # hashlib releases the GIL for inputs of at least this size
 
 
 class _Late(Exception):
@@ -32,17 +33,23 @@ def _copy(value: memoryview) -> bytes:
 
 
 class ThreadReader(GapVerifyingReader):
-    """`GapVerifyingReader` for a thread."""
+    """A `GapVerifyingReader` for use in a thread. It releases the GIL while it waits for pages."""
 
     copy = staticmethod(_copy)
 
     @override
     def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The leaves are requested in advance, because a wait for each would take most of the time."""
+        """Iterate over the rows in [start, stop) without verifying the gaps between them.
+
+        The leaf pages are prefetched, because waiting for each of them would take most of the time.
+        """
         return OrderedRows(self._gaps.tree, self._txn).ahead_of(super().skim(start, stop), start, stop)
 
     def listing[T](self, read: Callable[[int], T], rows_max: int) -> T:
-        """A page from at most `rows_max` rows, or from as many as the drive returns in time."""
+        """Read one page of a listing by calling `read` with a row limit.
+
+        The limit is `rows_max`, or the number of rows that the drive delivers within `LISTING_S` if that is lower.
+        """
         lookups, until = 0, time.monotonic() + LISTING_S
 
         def count() -> float:
@@ -59,11 +66,13 @@ class ThreadReader(GapVerifyingReader):
             pass
         finally:
             self.check_at = inf
-        return read(min(lookups, rows_max))  # these rows are cached by now
+        # Fast, because the aborted first call has loaded these rows into the page cache.
+        return read(min(lookups, rows_max))
 
 
 def copying(txn: "lmdb.Transaction[memoryview]") -> "lmdb.Transaction[bytes]":
-    """What a scan needs of a transaction with `buffers`, with bytes as the results."""
+    """Wrap a transaction that returns memory views so that it returns bytes. The wrapper supports only the methods that
+    a scan needs."""
     return cast("lmdb.Transaction[bytes]", _Transaction(txn))
 
 

@@ -1,21 +1,24 @@
-"""Verifies the pages of LMDB's tree, so that a transaction can rely on the absence of rows.
+"""Verifies the pages of LMDB's B-tree, so that a transaction can trust that a row which it does not find is really
+absent.
 
 Only rows have checksums. A damaged count or pointer in a page hides rows without changing any of them, and LMDB does
-not notice. So this module reads the same pages in LMDB's map.
+not notice. So this module reads the same pages in LMDB's memory map. A **gap** is the key range between two adjacent
+rows.
 
 A gap between two rows of one leaf can only hide a row whose pointer leads to another row. That is quick to rule out.
-For a gap between two leaves, all pages from the root to both leaves must keep these rules:
+For a gap between two leaves, all pages from the root to both leaves must satisfy these rules:
 
-* A page has its own number, and the kind that its level needs.
+* A page contains its own page number, and is of the kind (branch or leaf) that its level requires.
 * The nodes of a page fill their space exactly. No single count or pointer can change without breaking this rule.
-* The keys of a leaf lie between the keys that have led to it. So no pointer leads to another part of the tree.
-* The root was written by the transaction that the file's header names.
+* The keys of a leaf lie between the branch keys that lead to it. So no pointer leads to another part of the tree.
+* The root was written by the transaction that the file's header specifies.
 
-These rules cannot tell a page from an earlier version of itself, which a drive returns if it has lost a write. Only the
-scrub finds that damage.
+These rules cannot distinguish a page from an earlier version of itself, which a drive returns if it has lost a write.
+Only the scrub finds that damage.
 
-A cold page would block all threads here. So callers let LMDB read the rows first, and verify their pages afterwards.
-Pages that LMDB may not have read are awaited without the GIL first.
+Reading a page that is not in the page cache would block all threads, because this module holds the GIL. So callers let
+LMDB read the rows first, and verify their pages afterwards. Pages that LMDB may not have read are first loaded without
+the GIL.
 
 Source: `MDB_page`, `MDB_node` and `MDB_meta` in mdb.c of LMDB 1.0, on a 64-bit machine.
 """
@@ -34,51 +37,56 @@ from cluster.errors import Corrupt
 BRANCH, LEAF, OVERFLOW = 1, 2, 4
 
 HEADER = struct.Struct("=QQ2xHHH")
-"""The start of a page: its number, its transaction, its kind, and the start and the end of its unused space."""
+"""The header of an LMDB page: page number, transaction id, kind, and the start and the end of the page's free space."""
 
 NODE = struct.Struct("=IHH")
-"""The start of a node: the size of the value or the number of the child, flags, and the size of the key."""
+"""The header of an LMDB node: the size of the value or the page number of the child, flags, and the size of the key."""
 
 FAR_VALUE = struct.Struct("=Q16x")
-"""What a node holds in place of a long value: the number of the value's first page."""
+"""What a node contains instead of a value that is stored in overflow pages: the number of the first overflow page."""
 
 END = b"\xff" * 2048
-"""Greater than every key."""
+"""A sentinel that sorts after every key."""
 
-_FILE_HEADER = struct.Struct("=102xH32xQQ")  # the depth of the tree, its root, and the last page
-_KEY_AT = HEADER.size + NODE.size  # from a pointer to its key; the size of the key is the word before
-_LOWER, _UPPER, _POINTERS = 10, 11, 12  # words of a page: the bytes of its pointers, its first node, the first pointer
+_FILE_HEADER = struct.Struct("=102xH32xQQ")  # fields: depth of the tree, root page number, last page number
+# Offset from a node pointer to the node's key; the key's size is in the 16 bits before the key.
+_KEY_AT = HEADER.size + NODE.size
+# Indexes of 16-bit words in a page: the size of the pointer array, the offset of the first node, and the first pointer.
+_LOWER, _UPPER, _POINTERS = 10, 11, 12
 
 _WRONG_STRUCTURE = "has a wrong header or a wrong pointer"
 
 _BRANCHES_KEPT = 1024
-"""How many branch pages stay parsed (a database of 200 MB has about this many, and they take 10 MB)."""
+"""The maximum number of parsed branch pages that are cached. A database of 200 MB has about this many, and they take 10
+MB."""
 
-_find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python has no other way to the address of a read-only view
+_find_buffer = ctypes.pythonapi.PyObject_AsReadBuffer  # Python's only way to get the address of a read-only memoryview
 _find_buffer.argtypes = ctypes.py_object, ctypes.POINTER(ctypes.c_void_p), ctypes.POINTER(ctypes.c_ssize_t)
-_LENGTH = ctypes.c_ssize_t()  # its second result, which nobody reads
+_LENGTH = ctypes.c_ssize_t()  # receives the unused length result of `_find_buffer`
 
 type _Bisect = Callable[..., int]
 
 type Root = tuple[int, int, int]
-"""The depth and the root page of the tree that a transaction has committed, and the last page of the file."""
+"""The tree that a transaction has committed: its depth, its root page number, and the number of the file's last
+page."""
 
 
 class _Branch:
-    """A branch page whose nodes fill it."""
+    """A parsed branch page of LMDB's B-tree, whose structure has been verified."""
 
     __slots__ = ("_keys", "_pointers", "_sizes", "page")
 
     def __init__(self, page: bytes, number: int) -> None:
-        """Raises Corrupt (StoreRot) if the page breaks a rule."""
+        """Parse and verify a branch page. Raises Corrupt (StoreRot) if its header or its pointers are inconsistent."""
         own, _, kind, lower, upper = HEADER.unpack_from(page)
         view = memoryview(page)
         try:
             pointers, sizes = view[HEADER.size :][:lower].cast("H").tolist(), view[_KEY_AT - 2 :].cast("H")
-            ends = {at + sizes[at >> 1] + 9 & ~1 for at in pointers}  # a node has an even size
+            ends = {at + sizes[at >> 1] + 9 & ~1 for at in pointers}  # node sizes are rounded up to an even number
         except (IndexError, TypeError):
             raise _damaged(number, _WRONG_STRUCTURE) from None
-        # The nodes fill their space if each node, and the end of the page, follows exactly one node or the free space.
+        # The nodes fill the page exactly if each node, and the end of the page, directly follows exactly one node or
+        # the free space.
         ends.add(upper)
         is_filled = 0 < len(pointers) < len(ends) and ends == {*pointers, len(page) - HEADER.size}
         if not is_filled or own != number or kind != BRANCH:
@@ -87,9 +95,13 @@ class _Branch:
         self._keys: list[bytes] | None = None
 
     def child(self, key: bytes, bisect: _Bisect) -> tuple[bytes, int, bytes]:
-        """The number of the child for a key, between the keys around that child. LMDB ignores the first key."""
+        """Return the child page that may contain `key`, as (lower key bound, page number, upper key bound).
+
+        As in LMDB, the first key of the branch is ignored.
+        """
         page, pointers, sizes, keys = self.page, self._pointers, self._sizes, self._keys
-        if keys is None:  # most branches of a large tree are searched only once, which needs few of their keys
+        # The first search does not parse all keys, because most branches of a large tree are searched only once.
+        if keys is None:
             self._keys = []
 
             def key_at(at: int) -> bytes:
@@ -105,7 +117,8 @@ class _Branch:
         return low, NODE.unpack_from(page, HEADER.size + pointers[after - 1])[0], high
 
     def entries(self) -> tuple[list[bytes], list[int]]:
-        """The numbers of all children, and the keys around them: child n lies between the keys n and n + 1."""
+        """Return the separator keys and the page numbers of all children. Child n covers the range from key n to key n
+        + 1."""
         children = [NODE.unpack_from(self.page, HEADER.size + at)[0] for at in self._pointers]
         return self._keys or self._parse_keys(), children
 
@@ -117,36 +130,49 @@ class _Branch:
 
 
 class Tree:
-    """The pages of an open database. Any thread may use it, but only inside a transaction of `env`."""
+    """Direct access to the B-tree pages of an open LMDB database. Any thread may use it, but only inside a transaction
+    of `env`."""
 
     def __init__(self, env: lmdb.Environment) -> None:
-        """Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error."""
+        """Locate the memory map of an open database.
+
+        Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error if LMDB fails.
+        """
         self.env, facts = env, env.info()
         self.page_bytes, self.address = env.stat()["psize"], facts["map_addr"]
         self._map = memoryview((ctypes.c_char * facts["map_size"]).from_address(self.address)).cast("B")
-        self.words = self._map[: len(self._map) & ~1].cast("H")  # the file of a mirror may have any size
-        self._branches: dict[int, _Branch] = {}  # by their number
-        with env.begin(buffers=True) as txn:  # LMDB reports an address from the file's header, unless that is zero
+        # Rounded down to an even length, because a mirror's file may have any size.
+        self.words = self._map[: len(self._map) & ~1].cast("H")
+        self._branches: dict[int, _Branch] = {}  # cache of parsed branch pages, by page number
+        # Verify the map's address, because LMDB reports the address in the file's header if that field is not zero.
+        with env.begin(buffers=True) as txn:
             if (cursor := txn.cursor()).first():
                 _find_buffer(cursor.key(), found := ctypes.c_void_p(), _LENGTH)
                 if not 0 < (found.value or 0) - self.address < facts["map_size"]:
                     raise _damaged(0, "names an address")
 
     def begin(self) -> tuple["lmdb.Transaction[memoryview]", "Gaps"]:
-        """Begin a read transaction. Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error."""
+        """Begin a read transaction, and return it together with a verifier for its tree.
+
+        Raises Corrupt (StoreRot) if the file's header is damaged, and lmdb.Error if LMDB fails.
+        """
         tried = None
         while True:
             txn = self.env.begin(buffers=True)
             try:
                 return txn, Gaps(self, self.root(txn.id()))
-            except Corrupt:  # two commits since the begin also overwrite the header
+            # May be a false alarm, if two commits have overwritten the header since the transaction began.
+            except Corrupt:
                 is_damaged, tried = txn.id() == tried, txn.id()
                 txn.abort()
                 if is_damaged:
                     raise
 
     def root(self, transaction: int) -> Root:
-        """Raises Corrupt (StoreRot) unless the file's header names a root of this transaction."""
+        """Return the root of the tree that a transaction has committed, as recorded in the file's header.
+
+        Raises Corrupt (StoreRot) if the header does not point to a root page of this transaction.
+        """
         depth, page, last_page = _FILE_HEADER.unpack_from(self._map, (transaction & 1) * self.page_bytes)
         at = page * self.page_bytes
         is_inside = depth and page <= last_page and at < len(self._map)
@@ -163,9 +189,11 @@ class Tree:
         *,
         may_be_cold: bool = False,
     ) -> list[tuple[bytes, bytes]]:
-        """Verify the pages from the root to the leaf for a key; with `bisect_left`, to the leaf for the keys just below
-        it. `verified` collects the branches of this root, which are then not read again. Returns the range of keys of
-        each page. Raises Corrupt (StoreRot) if a page breaks a rule."""
+        """Verify the pages from the root to the leaf for `key`, and return the key range of each of these pages.
+
+        With `bisect_left`, the path leads to the leaf for the keys just below `key`. `verified` caches the branches of
+        this root, which are then not read again. Raises Corrupt (StoreRot) if a page is damaged.
+        """
         (depth, number, last_page), low, high = root, b"", END
         ranges = [(low, high)]
         for _ in range(depth - 1):
@@ -186,8 +214,10 @@ class Tree:
         return ranges
 
     def leaves(self, root: Root, start: bytes) -> Iterator[tuple[bytes, int]]:
-        """Yield the lowest possible key and the number of each leaf, from the leaf for `start` on. Only branch pages
-        are read. Raises Corrupt (StoreRot) if one of them breaks a rule."""
+        """Yield the lowest possible key and the page number of each leaf, starting with the leaf for the key `start`.
+
+        Only branch pages are read. Raises Corrupt (StoreRot) if one of them is damaged.
+        """
 
         def below(low: bytes, number: int, depth: int) -> Iterator[tuple[bytes, int]]:
             if depth == 1:
@@ -200,7 +230,8 @@ class Tree:
         return below(b"", root[1], root[0])
 
     def far_pages(self, root: Root, leaf: int) -> Iterator[int]:
-        """Yield the pages that hold the long values of a leaf. Raises Corrupt (StoreRot) if the leaf breaks a rule."""
+        """Yield the numbers of the overflow pages that hold the long values of a leaf. Raises Corrupt (StoreRot) if the
+        leaf is damaged."""
         self.verify_leaf(leaf, root[2])
         page = self._page(leaf, root[2])
         for at in memoryview(page)[HEADER.size :][: HEADER.unpack_from(page)[3]].cast("H"):
@@ -210,9 +241,11 @@ class Tree:
                 yield from range(first, min(root[2], first + (HEADER.size + size - 1) // self.page_bytes) + 1)
 
     def spaced_keys(self, root: Root, start: bytes, stop: bytes, count: int) -> list[bytes]:
-        """Keys that divide a range into parts with similar numbers of pages: at least `count` keys, or one for each
-        leaf. They come from at most `count` branch pages of each level, and need not belong to rows. Raises Corrupt
-        (StoreRot)."""
+        """Return keys that divide the range [start, stop) into parts with similar numbers of pages.
+
+        The result has at least `count` keys, or one for each leaf. The keys come from at most `count` branch pages of
+        each level, and need not be keys of existing rows. Raises Corrupt (StoreRot) if a branch page is damaged.
+        """
         (depth, number, last_page), found = root, list[bytes]()
         numbers = [number]
         for _ in range(depth - 1):
@@ -229,7 +262,10 @@ class Tree:
         return sorted(found)
 
     def verify_leaf(self, number: int, last_page: int) -> tuple[bytes, bytes]:
-        """Returns the first and the last key of a leaf. Raises Corrupt (StoreRot) unless its nodes fill the leaf."""
+        """Verify the structure of a leaf page, and return its first and its last key.
+
+        Raises Corrupt (StoreRot) if the header is wrong or the nodes do not fill the page exactly.
+        """
         own, _, kind, lower, at = HEADER.unpack_from(page := self._page(number, last_page))
         body, unpack = page[HEADER.size :], NODE.unpack_from
         try:
@@ -237,7 +273,8 @@ class Tree:
                 if pointer != at:
                     break
                 size, flags, key_bytes = unpack(body, at)
-                at += (key_bytes + 9 & ~1) + (FAR_VALUE.size if flags else size + 1 & ~1)  # both have an even size
+                # Key and value sizes are each rounded up to an even number.
+                at += (key_bytes + 9 & ~1) + (FAR_VALUE.size if flags else size + 1 & ~1)
             else:
                 if lower and (own, kind, at) == (number, LEAF, len(body)):
                     first, last = pointers[0], pointers[-1]
@@ -247,7 +284,8 @@ class Tree:
         raise _damaged(number, _WRONG_STRUCTURE)
 
     def _wait_for(self, number: int, last_page: int) -> None:
-        """Wait for a cold page without blocking other threads: the hash releases the GIL."""
+        """Load a page into the page cache without blocking other threads. Hashing the page does that, because hashlib
+        releases the GIL."""
         if number <= last_page:
             sha256(self._map[number * self.page_bytes :][: self.page_bytes])
 
@@ -267,27 +305,33 @@ class Tree:
 
 
 class Gaps:
-    """Verifies that no damaged page hides a row of the tree at `root`. Methods raise Corrupt (StoreRot)."""
+    """Verifies that no damaged page hides a row in the gaps between the rows of the tree at `root`.
+
+    The methods raise Corrupt (StoreRot) if they find a damaged page.
+    """
 
     def __init__(self, tree: Tree, root: Root) -> None:
         self._root = root
         self.tree = tree
-        self._leaf = 0  # whose pointers were verified last
-        self._lows, self._highs = [b""], [b""]  # the ranges whose paths are verified
+        self._leaf = 0  # number of the leaf whose pointers were verified last
+        self._lows, self._highs = [b""], [b""]  # bounds of the key ranges whose pages are already verified
         self._branches: dict[int, _Branch] = {}
 
     def continue_at(self, root: Root) -> None:
-        """Go on with the tree of a later commit, and rely on the paths that are verified so far."""
+        """Switch to the tree of a later commit. The key ranges that are already verified stay trusted."""
         self._root, self._leaf, self._branches = root, 0, {}
 
     def inner_leaf(self, found: memoryview) -> int:
-        """Verify the gap before the key that a cursor has `found`, if that gap lies inside one leaf of this tree, and
-        return the number of the leaf. Otherwise return 0: the gap then needs `verify`."""
+        """Verify the gap between the key that a cursor has `found` and the preceding key, if both are in the same leaf.
+
+        Returns the page number of that leaf. Otherwise returns 0, and the caller must check the gap with `verify`.
+        """
         tree = self.tree
         _find_buffer(found, address := ctypes.c_void_p(), _LENGTH)
         at = (address.value or 0) - tree.address
         number = at // tree.page_bytes
-        if not 0 < number <= self._root[2]:  # a page that a write transaction has changed lies outside the map
+        # The key is outside the memory map, so it is in a page that a write transaction has changed.
+        if not 0 < number <= self._root[2]:
             return 0
         words, page = tree.words, number * tree.page_bytes >> 1
         if words[first := page + _POINTERS] + _KEY_AT == at % tree.page_bytes:
@@ -300,15 +344,18 @@ class Gaps:
         return number
 
     def verify(self, start: bytes, end: bytes) -> tuple[bytes, bytes]:
-        """Verify all pages that lead to the keys from `start` to `end`. Returns a range [low, high) around these keys
-        whose pages are verified."""
+        """Verify all pages that lead to the keys from `start` to `end`.
+
+        Returns a key range [low, high) that contains these keys and whose pages are all verified.
+        """
         lowest = start
         while True:
             at = bisect_right(self._lows, start)
             low, high = self._lows[at - 1], self._highs[at - 1]
             if high <= start:
                 own_low, high = self.tree.verify_path(self._root, self._branches, start)[-1]
-                if own_low <= self._highs[at - 1]:  # one range for both, so that a long gap is passed in one step
+                # Merges adjacent verified ranges, so that a long gap is later skipped in one step.
+                if own_low <= self._highs[at - 1]:
                     self._highs[at - 1] = high
                 else:
                     self._lows.insert(at, low := own_low)
@@ -319,7 +366,8 @@ class Gaps:
             start = high
 
     def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
-        """See `Tree.spaced_keys`."""
+        """Return keys that divide the range [start, stop) into parts with similar numbers of pages (see
+        `Tree.spaced_keys`)."""
         return self.tree.spaced_keys(self._root, start, stop, count)
 
     def verify_leaf(self, number: int) -> None:
@@ -327,7 +375,10 @@ class Gaps:
         self.tree.verify_leaf(number, self._root[2])
 
     def verify_siblings(self, key: bytes, *, of_branches: bool) -> None:
-        """Verify the pages that lead to a key, and the pages on both sides of its leaf, or of all these pages."""
+        """Verify the pages that lead to a key, and the leaves on both sides of the key's leaf.
+
+        With `of_branches`, also verify the neighbours of each branch page on the path.
+        """
         verify = partial(self.tree.verify_path, self._root, self._branches, may_be_cold=True)
         ranges = verify(key)[0 if of_branches else -1 :]
         for low in {low for low, _ in ranges} - {b""}:

@@ -1,13 +1,15 @@
-"""Reads and writes that also verify that a row is absent.
+"""Readers and writers for LMDB that also verify that a row which is not found is really absent.
 
-A checksum guards only a row that is found. Hidden rows would give a false 404, a short listing or an older version.
+A checksum protects only a row that is found. Rows that damage has hidden would cause a false 404, an incomplete listing
+or a read of an older version. A **gap** is the key range between two adjacent rows.
 
-* A damaged key, in a leaf or above, leads LMDB's search astray. So the rows on both sides of a searched key must be
+* A damaged key, in a leaf or a branch, misdirects LMDB's search. So the rows on both sides of a searched key must be
   valid and in order, and so must the row that ends a range.
 * A damaged count or pointer skips rows. So the pages of each gap are verified (`metaraft.rows.tree`).
-* LMDB rebuilds a page that it splits or merges, and the damage then leaves no trace. So such writes verify pages.
+* LMDB rebuilds a page that it splits or merges, which erases all evidence of the damage. So such writes verify the
+  affected pages.
 
-Transactions have `buffers`, because only the address of a key shows its page.
+Transactions are opened with `buffers`, because only the address of a key shows which page it is in.
 """
 
 import time
@@ -24,14 +26,18 @@ from metaraft.rows.schema import successor
 from metaraft.rows.tree import END, Gaps
 
 SHORT_BYTES_MAX = 2048
-"""A value of at most this size lies within one page, which LMDB has touched without the GIL."""
+"""The largest value that can be copied without preloading it. Such a value lies within one page, which LMDB has already
+loaded without the GIL."""
 
 
 class GapVerifyingReader:
-    """`Reader` in one LMDB transaction. Methods raise Corrupt (RowRot, StoreRot)."""
+    """Implements `Reader` on one LMDB transaction, and verifies that no damaged page hides a row from a lookup or scan.
+
+    The methods raise Corrupt for a wrong checksum (RowRot) or a damaged page (StoreRot).
+    """
 
     copy: Callable[[memoryview], bytes] = staticmethod(bytes)
-    """Takes a value out of the map."""
+    """The function that copies a value out of LMDB's memory map."""
 
     def __init__(
         self,
@@ -40,14 +46,17 @@ class GapVerifyingReader:
         check_at: float = inf,
         check: Callable[[], float] = lambda: inf,
     ) -> None:
-        """`check` is called before the first lookup after the time `check_at`. It raises, or returns the next time."""
+        """Create a reader. It calls `check` before the first lookup after the monotonic time `check_at`.
+
+        `check` either raises to abort the read, or returns the time of the next check.
+        """
         self.check_at = check_at
         self._check = check
         self._txn = txn
         self._gaps = gaps
         self.get_unverified = txn.get
         self._cursor = txn.cursor()
-        self._at = b""  # the key of the verified row that the cursor is at, if any
+        self._at = b""  # key of the verified row that the cursor points to, or empty
 
     def get(self, key: bytes) -> bytes | None:
         if time.monotonic() > self.check_at:
@@ -62,7 +71,8 @@ class GapVerifyingReader:
         if time.monotonic() > self.check_at:
             self.check_at = self._check()
         cursor, at, self._at = self._cursor, self._at, b""
-        is_next = b"" < at < start and cursor.next() and bytes(cursor.key()) >= start  # as in most steps of a listing
+        # Fast path: the wanted row directly follows the last one, as in most steps of a listing.
+        is_next = b"" < at < start and cursor.next() and bytes(cursor.key()) >= start
         if not (is_next or self._seek(cursor, start)):
             self._gaps.verify(start, stop)
             return None
@@ -76,7 +86,10 @@ class GapVerifyingReader:
         return None if key >= stop else (key, value)
 
     def only(self, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
-        """As `first`, for a range that has one row at most. A row that is found then needs no verified gap."""
+        """Return the row in [start, stop), or None, for a range that has at most one row.
+
+        This is faster than `first`, because no gap has to be verified if the row is found.
+        """
         self._at = b""
         if (cursor := self._cursor).set_range(start):
             found, stored = cursor.item()
@@ -100,13 +113,16 @@ class GapVerifyingReader:
         self._gaps.verify(start, stop)
 
     def skim(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """As `scan` in less than half the time, but a damaged page may hide rows."""
+        """Iterate over the rows in [start, stop) without verifying the gaps between them.
+
+        This takes less than half the time of `scan`, but a damaged page may hide rows.
+        """
         copy, monotonic = self.copy, time.monotonic
         for found, stored in cursor if self._seek(cursor := self._txn.cursor(), start) else ():
             if monotonic() > self.check_at:
                 self.check_at = self._check()
             key, value = bytes(found), bytes(stored) if len(stored) <= SHORT_BYTES_MAX else copy(stored)
-            if crc32c(key + value) != RESIDUE:  # saves a call for each row
+            if crc32c(key + value) != RESIDUE:  # the checksum test is inlined to save a function call per row
                 unseal(key, value)
             if key < start:
                 raise _out_of_order(key)
@@ -116,11 +132,13 @@ class GapVerifyingReader:
             yield key, value[:-4]
 
     def spaced_keys(self, start: bytes, stop: bytes, count: int) -> list[bytes]:
-        """See `Tree.spaced_keys`."""
+        """Return keys that divide the range [start, stop) into parts with similar numbers of pages (see
+        `Tree.spaced_keys`)."""
         return self._gaps.spaced_keys(start, stop, count)
 
     def _seek(self, cursor: "lmdb.Cursor[memoryview]", start: bytes) -> bool:
-        """As `set_range`, and verify the row before that place."""
+        """Move the cursor to the first row at or after `start`, and verify the preceding row. Returns whether there is
+        such a first row."""
         is_found = cursor.set_range(start)
         if not (cursor.prev() if is_found else cursor.last()):
             return is_found and cursor.first()
@@ -132,9 +150,10 @@ class GapVerifyingReader:
 
 
 class _Search:
-    """The latest search for a key of one kind: its cursor, and the verified gap that the search has found.
+    """The state of the latest lookup among the rows of one kind: its cursor, and the verified empty key range that it
+    found.
 
-    No row of this kind lies between `low` and `high`. `limit` is the least key of the next kind.
+    No row of this kind lies between `low` and `high`. `limit` is the lowest key of the next kind.
     """
 
     __slots__ = ("cursor", "high", "limit", "low")
@@ -146,7 +165,7 @@ class _Search:
 
 
 class _Searches(dict[bytes, _Search]):
-    """The latest search by the first byte of its key."""
+    """The state of the latest lookup for each kind of row, indexed by the first byte of the key."""
 
     def __init__(self, txn: "lmdb.Transaction[memoryview]") -> None:
         self._txn = txn
@@ -157,11 +176,13 @@ class _Searches(dict[bytes, _Search]):
 
 
 class GapVerifyingRows(LmdbRows):
-    """`Rows` in one write transaction. `gaps` verifies the tree of the last commit, because LMDB does not overwrite
-    the pages of that tree during this transaction.
+    """Implements `Rows` on one LMDB write transaction, and verifies that no damaged page hides a row.
 
-    The latest gap of each kind of row is remembered. So the insert of a row that was just missed needs no second
-    search, and neither do ascending inserts, or lookups of a kind that has no rows.
+    `gaps` verifies the tree of the last commit, because LMDB does not overwrite the pages of that tree during this
+    transaction.
+
+    The latest verified empty key range is cached for each kind of row. So no second search is needed to insert a row
+    that a lookup has just missed, for ascending inserts, or for lookups of a kind that has no rows.
     """
 
     def __init__(self, txn: "lmdb.Transaction[memoryview]", set_hash: int, gaps: Gaps) -> None:
@@ -169,7 +190,8 @@ class GapVerifyingRows(LmdbRows):
         self._buffers = txn
         self._gaps = gaps
         self._searches = _Searches(txn)
-        self._leaves: dict[_Search, int] = {}  # the leaf that contains the whole gap of a search, or 0
+        # For each lookup, the leaf that contains its entire empty key range, or 0.
+        self._leaves: dict[_Search, int] = {}
         self._pages = txn.stat()
 
     def get(self, key: bytes) -> bytes | None:
@@ -187,7 +209,8 @@ class GapVerifyingRows(LmdbRows):
         return GapVerifyingReader(self._buffers, self._gaps).scan(start, stop)
 
     def _find(self, search: _Search, start: bytes, stop: bytes) -> tuple[bytes, bytes] | None:
-        """As `first`. It leaves the gap around `start` in `search`."""
+        """Return the first row in [start, stop), or None. Store the verified empty key range around `start` in
+        `search`."""
         cursor, search.high = search.cursor, b""
         low, high, row, found = b"", END, None, None
         if cursor.set_range(start):
@@ -217,10 +240,12 @@ class GapVerifyingRows(LmdbRows):
         search, leaf = self._searches[key[:1]], 0
         if not is_new:
             self._txn.put(key, stored)
-            if search.low < key < search.high:  # only `note` writes a row without knowing whether it is new
+            # The row was new after all; only `note` writes a row without knowing that.
+            if search.low < key < search.high:
                 search.low = key
         elif search.low < key < search.high or self._find(search, key, key + b"\0") is None:
-            if not search.cursor.put(key, stored, False, False):  # from the root, a damaged key could lead elsewhere
+            # Inserts through the cursor, because a new search from the root could be misdirected by a damaged key.
+            if not search.cursor.put(key, stored, False, False):
                 raise _out_of_order(key)
             search.low, leaf = key, self._leaves.get(search, 0)
         elif self._get(key) is None:
@@ -233,16 +258,18 @@ class GapVerifyingRows(LmdbRows):
         return True
 
     def _pop(self, key: bytes) -> bytes | None:
-        if (stored := self._txn.pop(key)) is None:  # damage, or else a defect that the caller reports
+        # The row is missing because of damage, or because of a bug that the caller reports.
+        if (stored := self._txn.pop(key)) is None:
             GapVerifyingReader(self._buffers, self._gaps).get(key)
-        self._leaves.clear()  # a row may have moved to another leaf
+        self._leaves.clear()  # a delete may move rows between leaves, so the cached leaf numbers are stale
         before, pages = self._pages, self._txn.stat()
         if pages["leaf_pages"] != before["leaf_pages"] or pages["branch_pages"] != before["branch_pages"]:
             self._verify_rebuilt(key, pages, 0)
         return stored
 
     def _verify_rebuilt(self, key: bytes, pages: "lmdb._StatDict", leaf: int) -> None:
-        """Verify the pages that a write has split or merged. `leaf` is the number of the key's leaf, or 0."""
+        """Verify the pages that a write has split or merged. `leaf` is the page number of the key's leaf, or 0 if it is
+        unknown."""
         before, self._pages = self._pages, pages
         has_other_branches = pages["branch_pages"] != before["branch_pages"]
         if has_other_branches or pages["leaf_pages"] < before["leaf_pages"]:

@@ -1,7 +1,10 @@
-"""Leads from the id of a version to its revision (`metaraft.protocol.originals`). Pure reads.
+"""Maps the id of a version to its revision (`metaraft.protocol.originals`). Only reads rows.
+
+An import or replication can give a version the id of its original, which does not contain the revision. GIVEN_ID rows
+index these ids.
 
 **A version has a GIVEN_ID row if and only if its stored id does not begin with its revision.** The row stays while a
-snapshot or the history preserves the version. So an id that was deleted and given again may have several rows.
+snapshot or the history preserves the version. So an id that was deleted and used again may have several rows.
 """
 
 from collections.abc import Iterator
@@ -20,15 +23,21 @@ _HASH_BYTES = 8
 
 
 def given_id_key(row_key: bytes, version: Version) -> bytes | None:
-    """Key of the GIVEN_ID row of the version in a VERSION row or PAST row, if the version needs such a row."""
+    """Return the key of the GIVEN_ID row that indexes a version by its id, or None if the id already contains the
+    version's revision.
+
+    `row_key` is the key of the live or preserved version's row.
+    """
     if not version.stored_id or revision_in(version.stored_id) == version.revision:
         return None
     return version_key(_rows_of_id(row_key[:-REVISION_BYTES], version.stored_id), version.revision)
 
 
 def candidates(rows: Reader, versions: bytes, which: Which) -> Iterator[int]:
-    """The revisions at which a key may have the version `which`, which is not its null version. The caller checks each
-    with `Which.names`. `versions` is the result of `versions_key`."""
+    """Yield the revisions that the version `which` of a key may have. The caller must check each with `Which.names`.
+
+    `which` must not be the null version. `versions` is the result of `versions_key`.
+    """
     revision = which.revision or revision_in(which.version_id)
     if 0 < revision <= REVISION_MAX:
         yield revision
@@ -41,8 +50,11 @@ def candidates(rows: Reader, versions: bytes, which: Which) -> Iterator[int]:
 
 
 def former_revision(rows: Reader, bucket: Bucket, versions: bytes, version_id: str) -> int:
-    """The revision after which a listing continues if the version of its marker is gone. Where the id does not tell,
-    the listing starts at the key's newest version: listing some twice is better than missing some."""
+    """Return the revision after which a listing continues if the version in its marker has been deleted.
+
+    If the version id does not reveal the revision, the listing starts at the key's newest version. Listing some
+    versions twice is better than missing some.
+    """
     given = _KIND + versions[1:]
     if len(version_id) == REVISION_DIGITS and rows.first(given, successor(given)) is None:
         return revision_in(version_id) or REVISION_MAX

@@ -42,8 +42,7 @@ _decode = msgspec.msgpack.Decoder(LeaseRow).decode
 
 
 def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Result:
-    """Acquire or renew the steward lease for a steward that does not divide the work with others (a release below level
-    4).
+    """Acquire or renew the steward lease for a steward that holds no share of the work, as below feature level 4.
 
     The command has the epoch 0 to acquire the lease, and the current epoch to renew it.
     """

@@ -1,12 +1,12 @@
-"""The state machine: applies log entries to rows. Pure.
+"""The state machine, which applies log entries to the metadata rows. It is deterministic and does no I/O.
 
-The result depends only on the rows and the entry: the code uses no clock, random source or float. Time is the **state
-time** that a batch carries, which never decreases. An invalid command gets a `Failed` result, which is equal on all
-members. An entry that is undecodable, or has an unknown version or level, raises `UnknownMeaning`, and the member stops
-rather than diverge.
+The result depends only on the rows and the entry: the code uses no clock, random source or float. The only time is the
+**state time**, a timestamp that each batch carries and that never decreases. An invalid command gets a `Failed` result,
+which is equal on all members. An entry that is undecodable, or has an unknown version or feature level, raises
+`UnknownMeaning`, and the member stops rather than diverge.
 
-Members with different program versions may run side by side, and results are stored in rows. So even the message of a
-refusal may change only with a new feature level, like any other behaviour (`metaraft.protocol.levels`).
+Members with different releases may run side by side, and results are stored in rows. So even the message of a refusal
+may change only with a new feature level, like any other behaviour (`metaraft.protocol.levels`).
 
 Commands are applied exactly once (Ongaro's dissertation, 6.3). A result is kept under its idempotency key until a
 minute after the command's `not_after`; a command with a known key gets that result and has no second effect.
@@ -87,10 +87,11 @@ from metaraft.state.slices import fenced_by_lease_or_share, fenced_by_share, ren
 from metaraft.state.transactions import check_object, rename_object, transact
 
 RESULT_KEPT_MS = 60_000
-"""How long a command's result is kept after its `not_after`."""
+"""How long the result of a command is kept for retries after the command's deadline, `not_after`."""
 
 RESULT_KEPT_MS_MAX = 86_400_000
-"""A result is kept for a day at most. This is a backstop: leaders enforce the much lower `NOT_AFTER_AHEAD_MS_MAX`."""
+"""The longest time for which the result of a command is kept: one day. This is a backstop, because leaders enforce the
+much lower `NOT_AFTER_AHEAD_MS_MAX`."""
 
 IDEMPOTENCY_KEY_BYTES = 16
 
@@ -100,11 +101,15 @@ _decode_membership = msgspec.msgpack.Decoder(Membership).decode
 
 
 class UnknownMeaning(Exception):
-    """An entry cannot be applied: a newer program wrote it, or it is corrupt. The member must stop."""
+    """A log entry cannot be applied, because a newer release wrote it or because it is corrupt. The member must
+    stop."""
 
 
 def decode_batch(entry: bytes) -> DecodedBatch:
-    """Raises UnknownMeaning."""
+    """Decode a log entry into a batch of commands.
+
+    Raises UnknownMeaning if the entry is not a batch, or contains a command that this release does not know.
+    """
     try:
         batch = _decode_batch(entry)
     except UNDECODABLE as error:
@@ -155,7 +160,10 @@ def _resume(counters: Counters, space: int, _command: commands.steward.Resume) -
 
 
 def _in_bucket(apply: Callable[[Counters, Bucket, Any], Result]) -> Callable[[Counters, int, Any], Result]:
-    """Wrap the function of a command on a bucket: pass the bucket that the command names, or refuse NoSuchBucket."""
+    """Wrap a command handler so that it receives the bucket that the command specifies.
+
+    If that bucket does not exist, the command fails with NoSuchBucket.
+    """
 
     def apply_in_bucket(counters: Counters, space: int, command: Any) -> Result:
         bucket = counters.bucket_of(space, command.bucket)
@@ -316,13 +324,15 @@ def initialize(rows: Rows, level: int) -> None:
 
 
 def membership(rows: Reader) -> Membership | None:
-    """The slot assignments as of the last applied entry. None in an old store that has no MEMBERSHIP row yet."""
+    """Return the Raft membership as of the last applied entry, or None in an old database that has no MEMBERSHIP row
+    yet."""
     row = rows.get(MEMBERSHIP_KEY)
     return None if row is None else _decode_membership(row)
 
 
 def rehearse(rows: Rows, space: int, command: commands.AnyCommand) -> Result:
-    """Apply one command outside the log, to rows that are never stored."""
+    """Apply one command as a dry run, without the Raft log. `rows` must be an overlay whose changes are never
+    stored."""
     counters = Counters(rows)
     counters.envelope = Envelope(counters.state.level, space, b"", 0, command)
     result = _apply(counters, space, command)
@@ -334,7 +344,10 @@ _REPEATED = frozenset({commands.steward.RenewShare, commands.chunks.Dereference,
 
 
 def _has_news(counters: Counters, command: object, result: Result) -> bool:
-    """Whether a repeated command has found work, comes from a new steward, or must wake the other stewards."""
+    """Return whether one of the steward's periodic commands counts as a change.
+
+    It counts if it has found work, comes from a new steward, or must wake the other stewards.
+    """
     match result:
         case Dereferenced():
             return result.references > 0
@@ -344,7 +357,10 @@ def _has_news(counters: Counters, command: object, result: Result) -> bool:
 
 
 def _invalid_envelope(state: State, envelope: Envelope) -> Failed:
-    """The refusal of an envelope that is not valid. Raises UnknownMeaning for a version above this program's level."""
+    """Return the error that describes why a command's envelope is invalid.
+
+    Raises UnknownMeaning if the command's version is above the highest feature level that this release supports.
+    """
     if envelope.version > LEVEL:
         raise UnknownMeaning(f"a command has version {envelope.version}; this program knows up to {LEVEL}")
     if not 0 < envelope.version <= state.level:
@@ -359,7 +375,8 @@ def _invalid_envelope(state: State, envelope: Envelope) -> Failed:
 
 
 class Machine:
-    """Applies entries to `rows`. After an exception, abort the transaction and discard the machine."""
+    """The state machine, which applies log entries to `rows`. After an exception, abort the transaction and discard the
+    machine."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
@@ -369,28 +386,30 @@ class Machine:
                 f"the rows are at level {self._counters.state.level}; this program knows up to {LEVEL}"
             )
         self.results = KeptResults(rows, self._counters.state.turn)
-        self._has_checked_versions = False  # of the present batch
+        self._has_checked_versions = False  # whether the command versions in the current batch are already validated
         self.changes = 0
-        """Counts the executed commands, except those that an idle steward repeats. It is not stored."""
+        """The number of executed commands, excluding the periodic commands of an idle steward. It is not stored in any
+        row."""
 
     @property
     def state_time_ms(self) -> int:
-        """State time of the last entry."""
+        """The timestamp of the last applied log entry (the state time)."""
         return self._counters.state.state_time_ms
 
     @property
     def level(self) -> int:
-        """The replicated feature level."""
+        """The feature level of the cluster, as stored in the replicated state."""
         return self._counters.state.level
 
     def revision(self, space: int = DEFAULT_SPACE) -> int:
-        """The newest revision of a space."""
+        """Return the newest revision of a space."""
         return self._counters.revision(space)
 
     def apply(self, entry: bytes | DecodedBatch) -> list[bytes]:
-        """Apply a batch. Returns the encoded result of each envelope.
+        """Apply a batch of commands, and return the encoded result of each command.
 
-        The rows are consistent only after `flush`. Raises UnknownMeaning, and Corrupt (RowRot) for a corrupt row.
+        The rows are consistent only after `flush`. Raises UnknownMeaning if this release cannot interpret the entry,
+        and Corrupt (RowRot) if a row is corrupt.
         """
         batch = entry if isinstance(entry, DecodedBatch) else decode_batch(entry)
         self._has_checked_versions = batch.has_checked_versions
@@ -421,9 +440,10 @@ class Machine:
         return results
 
     def change_members(self, index: int, entry: bytes, initial: Membership) -> None:
-        """Apply the membership change in the entry `index`. Without a MEMBERSHIP row, the change applies to `initial`.
+        """Apply the membership change in the log entry `index`. Without a MEMBERSHIP row, the change applies to
+        `initial`.
 
-        Raises UnknownMeaning.
+        Raises UnknownMeaning if the entry cannot be decoded.
         """
         try:
             change = decode_change(entry)
@@ -433,12 +453,12 @@ class Machine:
         self._rows.put(MEMBERSHIP_KEY, encode_row(members.changed(change, index)))
 
     def flush(self) -> None:
-        """Write the counters and results. Must be the last step of a transaction."""
+        """Write the cached counters and command results to the rows. Must be the last step of a transaction."""
         self.results.flush()
         self._counters.flush()
 
     def _execute(self, envelope: Envelope) -> tuple[Result, bool]:
-        """Execute a command. Returns its result, and whether that must be kept."""
+        """Execute a command. Returns its result, and whether the result must be stored for retries."""
         counters = self._counters
         state = counters.state
         if not (
@@ -460,7 +480,7 @@ class Machine:
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False
         command = envelope.command
-        # A leader that knows the needed version refuses such a command.
+        # A leader that supports the needed version refuses such a command before it enters the log.
         if not self._has_checked_versions and (needed := version_needed(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         counters.envelope = envelope

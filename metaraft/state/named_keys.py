@@ -1,10 +1,14 @@
-"""Commands on named keys. Pure: see `metaraft.state.machine`. `metaraft.state.key_uses` counts what uses them.
+"""Applies the commands that create, change, rotate and remove named encryption keys. Does no I/O.
+
+`metaraft.state.key_uses` counts the objects that use each key.
 
 Rules:
-* A key that objects use is removed only if the command says so, and never while object lock protects one of them.
+* A key that objects use is removed only if the command explicitly allows that, and never while object lock protects one
+  of the objects.
 * A version of a key is deleted only when nothing uses it, and not before the second rotation after it. So a request
   that has read an object just before its key was rewrapped still finds the version.
-* Each change of a key raises the access revision, so it counts at once in all processes that have cached the key.
+* Each change of a key increments the access revision, so it takes effect immediately in all processes that have cached
+  the key.
 """
 
 from msgspec.structs import replace
@@ -29,7 +33,7 @@ from metaraft.state.counters import Counters
 
 
 def add_named_key(counters: Counters, space: int, command: AddNamedKey) -> Result:
-    """Create a key."""
+    """Create a named encryption key."""
     if not KEY_NAME.fullmatch(command.name):
         return refused("InvalidArgument", invalid_name(command.name))
     if not KEY_ID.fullmatch(command.key_id) or command.version.number != 1:
@@ -43,7 +47,7 @@ def add_named_key(counters: Counters, space: int, command: AddNamedKey) -> Resul
 
 
 def change_named_key(counters: Counters, space: int, command: ChangeNamedKey) -> Result:
-    """Enable or disable a key, or replace its users or its access to Vault."""
+    """Enable or disable a named key, or replace its list of users or its Vault settings."""
     key = find_named_key(counters.rows, command.name)
     if key is None:
         return _no_such_key(command.name)
@@ -52,7 +56,7 @@ def change_named_key(counters: Counters, space: int, command: ChangeNamedKey) ->
 
 
 def rotate_named_key(counters: Counters, space: int, command: RotateNamedKey) -> Result:
-    """Add a version to a key."""
+    """Rotate a named key: add a new version, and drop old versions that no object uses."""
     key = find_named_key(counters.rows, command.name)
     if key is None:
         return _no_such_key(command.name)
@@ -70,7 +74,7 @@ def rotate_named_key(counters: Counters, space: int, command: RotateNamedKey) ->
 
 
 def reseal_named_key(counters: Counters, space: int, command: ResealNamedKey) -> Result:
-    """Replace the sealed values of a key that has not changed."""
+    """Replace the encrypted key material of a named key, if the key has not changed since the sender read it."""
     key, new = find_named_key(counters.rows, command.old.name), command.new
     if key is None:
         return _no_such_key(command.old.name)
@@ -82,7 +86,7 @@ def reseal_named_key(counters: Counters, space: int, command: ResealNamedKey) ->
 
 
 def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) -> Result:
-    """Delete a key. The rows of its uses stay until the objects are deleted."""
+    """Delete a named key. The rows that count its uses stay until the objects are deleted."""
     key = find_named_key(counters.rows, command.name)
     if key is None:
         return _no_such_key(command.name)

@@ -1,4 +1,5 @@
-"""Commands on the registry and the shared files. Pure: see `metaraft.state.machine`."""
+"""Applies the commands on the registry of the nodes' public keys, and on the files that all hosts share. Does no
+I/O."""
 
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.node_keys import SetHostState, SetRegistry, SetSharedFiles
@@ -8,13 +9,13 @@ from metaraft.rows.node_keys import REGISTRY_KEY, SHARED_KEY, host_key, host_sta
 from metaraft.state.counters import Counters
 
 _RECIPIENT_BYTES_MAX = 128
-"""A recipient's public key is part of a row's key. One of the curve X25519 has 44 bytes."""
+"""The maximum size of a recipient host's public key, which is part of a row's key. An X25519 key has 44 bytes."""
 
 _CHANGED = refused("TrustChanged", "the keys or the shared files of the hosts have just been changed; try again")
 
 
 def set_registry(counters: Counters, space: int, command: SetRegistry) -> Result:
-    """Replace the registry."""
+    """Replace the registry of the nodes' public keys, if it has not changed since the sender read it."""
     before, registry = read_registry(counters.rows), command.registry
     if registry.revision != before.revision + 1:
         return _CHANGED
@@ -34,7 +35,10 @@ def set_registry(counters: Counters, space: int, command: SetRegistry) -> Result
 
 
 def set_shared_files(counters: Counters, space: int, command: SetSharedFiles) -> Result:
-    """Replace the shared files. So no revision is sealed for a host after its keys were revoked."""
+    """Replace the files that all hosts share, if they are encrypted for exactly the hosts in the registry.
+
+    The check ensures that no new revision is encrypted for a host whose keys were revoked.
+    """
     files = command.files
     if files.revision != read_shared(counters.rows).revision + 1 or files.wrapped.keys() != _recipients(counters):
         return _CHANGED
@@ -43,7 +47,7 @@ def set_shared_files(counters: Counters, space: int, command: SetSharedFiles) ->
 
 
 def set_host_state(counters: Counters, space: int, command: SetHostState) -> Result:
-    """Record the state of a host."""
+    """Record which shared files a host has applied."""
     if command.state.recipient not in _recipients(counters):
         return _CHANGED
     counters.rows.put(host_key(command.state.recipient), encode_row(command.state))

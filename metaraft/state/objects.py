@@ -1,13 +1,15 @@
-"""Commands on objects: put, copy, delete, set tags, ACL or lock. Pure: see `metaraft.state.machine`;
-`metaraft.state.versions` decides which version a new one replaces.
+"""Applies the commands that put, copy and delete objects, and that set their tags, ACL or lock. Does no I/O.
+
+`metaraft.state.versions` decides which version a new version replaces.
 
 Rules:
 
 * A command checks everything before it writes the first row.
-* A version gets its revision and its creation time here, unless it keeps the time of an original.
-* A replaced or deleted version leaves its bucket and the usage counters at once. Its references go to a trash row,
+* A version gets its revision and its creation time here, unless it keeps the time of an original in another store.
+* A replaced or deleted version leaves its bucket and the usage counters immediately. Its references go to a trash row,
   unless a snapshot or the history preserves the version.
-* A put or a delete makes no call for a feature that it does not use, because all writes of a cluster share one core.
+* A put or a delete makes no function call for a feature that it does not use, because all writes of a cluster share one
+  CPU core.
 """
 
 from collections.abc import Iterator
@@ -68,7 +70,7 @@ from metaraft.state.versions import (
 
 
 def put_object(counters: Counters, space: int, command: PutObject) -> Result:
-    """Add a current version with data of its own."""
+    """Add a new current version of an object, whose data is inline or in newly uploaded chunks."""
     place = destination(counters, space, command, command.bucket_id)
     if type(place) is Failed:
         return place
@@ -98,7 +100,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         if type(changes) is Failed:
             return changes
         write_references(counters, space, changes)
-    version = Version(  # each keyword would be searched among the names of the fields
+    version = Version(  # positional arguments for speed: each keyword would need a search of the field names
         counters.revise(space),
         counters.state.date_ms,
         command.size,
@@ -146,7 +148,7 @@ def _invalid_body(command: PutObject) -> str | None:
 
 
 def invalid_part(part: Part) -> str | None:
-    """Why the references of a part are inconsistent, or None."""
+    """Return the reason why the chunk references of a part are inconsistent, or None if they are valid."""
     total = 0
     for ref in part.chunks:
         if isinstance(stored := ref.stored, int):
@@ -162,7 +164,10 @@ def invalid_part(part: Part) -> str | None:
 
 
 def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
-    """Add a current version that shares the chunks of the source version, as of this position in the log."""
+    """Copy an object by adding a version that shares the chunks of the source version.
+
+    The source is resolved when the command is applied.
+    """
     place = destination(counters, space, command)
     if type(place) is Failed:
         return place
@@ -189,7 +194,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         return failed
     changes = check_copy(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
     replaced = command.replace or (source.content_type, source.headers, source.user_metadata)
-    # Every field is named, so that a copy never inherits a field that is added to `Version` later.
+    # Every field is listed explicitly, so that a copy never inherits a field that is added to `Version` later.
     version = Version(
         revision=counters.revise(space),
         created_ms=counters.state.date_ms,
@@ -200,7 +205,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         body=source.body,
         headers=replaced[1],
         user_metadata=replaced[2],
-        # Requested checksums come first, because responses show the first one.
+        # The requested checksums come first, because responses show only the first checksum.
         checksums=command.checksums | source.checksums | command.checksums,
         owner=command.owner,
         null=makes_null(place.bucket),
@@ -219,7 +224,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
 
 
 def parts_of(counters: Counters, space: int, body: Body) -> Iterator[Part]:
-    """The parts of a body in order, with their references."""
+    """Yield the parts of an object's body in order, with their chunk references."""
     if isinstance(body, Parts):
         yield from body.parts
     elif isinstance(body, Assembled):
@@ -230,7 +235,7 @@ def parts_of(counters: Counters, space: int, body: Body) -> Iterator[Part]:
 
 
 def source_changed(source: Version, revision: int) -> Failed | None:
-    """The refusal SourceChanged if the source of a copy is no longer the version that the client has read."""
+    """Return the error SourceChanged if the source of a copy is not the version that the client has read, or None."""
     if source.revision == revision:
         return None
     message = f"the source is the version of revision {source.revision} by now, not of {revision}"
@@ -240,8 +245,10 @@ def source_changed(source: Version, revision: int) -> Failed | None:
 def delete_object(
     counters: Counters, bucket: Bucket, command: DeleteObject, *, send: bool = True
 ) -> ObjectDone | Failed:
-    """Delete a version. Add a delete marker instead if no version is named and the bucket's versioning is not off.
-    Without `send`, that marker is not replicated."""
+    """Delete a version of an object, or add a delete marker if no version is specified and versioning is not off.
+
+    If `send` is false, the delete marker is not replicated.
+    """
     failed = invalid_owner(command.owner)
     if bucket.feed or bucket.busy:
         failed = failed or feed_full(counters, bucket) or prefix_busy(bucket, command.key)
@@ -335,7 +342,7 @@ def _add_marker(
 
 
 def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
-    """Replace the tags of a version. It keeps its revision."""
+    """Replace the tags of a version. The version keeps its revision."""
     found = prefix_busy(bucket, command.key) or readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
         return found
@@ -345,7 +352,7 @@ def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
 
 
 def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
-    """Replace the ACL of a version. It keeps its revision."""
+    """Replace the ACL of a version. The version keeps its revision."""
     failed = invalid_acl(command.acl) or prefix_busy(bucket, command.key)
     found = failed or readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
@@ -354,7 +361,7 @@ def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
 
 
 def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> Result:
-    """Replace the retention of a version. It keeps its revision."""
+    """Replace the object lock retention of a version. The version keeps its revision."""
     failed = invalid_lock(bucket, Lock(command.retention))
     found = failed or readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
@@ -366,7 +373,7 @@ def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> 
 
 
 def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) -> Result:
-    """Set or lift the legal hold of a version. It keeps its revision."""
+    """Set or remove the legal hold of a version. The version keeps its revision."""
     found = invalid_lock(bucket, Lock()) or readable_version(counters, bucket, command.key, command.which)
     if type(found) is Failed:
         return found
@@ -375,7 +382,7 @@ def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) ->
 
 
 def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
-    """The properties that authorization depends on, of the named version or delete marker."""
+    """Return the properties of a version or delete marker that authorization depends on."""
     bucket = counters.bucket(name.bucket)
     place = None if bucket is None else place_of(bucket, name.key)
     if not isinstance(place, Place):

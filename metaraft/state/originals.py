@@ -1,11 +1,14 @@
-"""Decides about a write that gives its version the id, date and ETag of an original. Pure.
+"""Validates writes that keep the version id, date and ETag of an **original** in another store. Does no I/O.
+
+Imports and replication make such writes.
 
 Rules:
-* If the key has that version already, the write changes nothing. So an import can repeat any write.
-* An id never passes from a version that exists to another version. Only `null` does, unless object lock protects it.
-* A replica is never refused for its id, and replaces nothing while versioning is enabled. If its id is in use, it
-  arrives as an ordinary new version with the original's ETag.
-* A given date has no effect on object lock: a default retention counts from the write.
+* If the key already has that version, the write changes nothing. So an import can repeat any write.
+* The id of an existing version is never reassigned to another version. The exception is the id `null`, unless object
+  lock protects the null version.
+* A replica is never refused because of its id, and replaces nothing while versioning is enabled. If its id is in use,
+  it is stored as an ordinary new version with the original's ETag.
+* The original's date has no effect on object lock: a default retention starts at the time of the write.
 """
 
 from msgspec.structs import replace
@@ -32,8 +35,15 @@ def admit_original(
     origin: VersionOrigin | None,
     content: Content,
 ) -> Original | ObjectDone | Failed:
-    """What the new version keeps of its original, or the result of a write that changes nothing. A replica has an
-    `origin`. Refused: InvalidArgument, ReplicaSuperseded, InvalidBucketState, VersionIdTaken, ObjectLocked."""
+    """Decide whether a new version may keep the id, date and ETag of its original in another store.
+
+    Returns the values that the version keeps, or the final result if the key already has this version. `origin` is set
+    if the version is a replica.
+
+    Returns an error if the original is invalid (InvalidArgument), the key has a newer version than the replica
+    (ReplicaSuperseded), the bucket has no versioning (InvalidBucketState), another version has the id (VersionIdTaken),
+    or the write would replace a locked null version (ObjectLocked).
+    """
     bucket, wanted = place.bucket, original.version_id
     if (reason := original.invalid()) is not None:
         return refused("InvalidArgument", reason)
@@ -48,7 +58,8 @@ def admit_original(
     if holder is None and own_revision(bucket, wanted) <= counters.revision(bucket.space):
         return original
     if holder is not None and newest is not None and _is_same(holder, original, content):
-        # If the replica of an older version has arrived above the holder, the key must not end on that replica.
+        # If a replica of an older version has arrived on top of the existing version, this version must be stored
+        # again, so that the older replica does not stay current.
         is_hidden = holder.row_key != newest.row_key and newest.version.origin.source
         if origin is None or not (original.is_sent_anew or is_hidden):
             existed = present(newest) is not None

@@ -1,12 +1,11 @@
-"""Commands on the parts of multipart uploads: upload a part, or copy one from a version. Pure: see
-`metaraft.state.machine`.
+"""Applies the commands that upload a part of a multipart upload, or copy a part from a version. Does no I/O.
 
 Rules:
 * A command checks everything before it writes the first row.
-* A part has two rows, one for its head and one for its references. So completing an upload need not read the
-  references.
-* Each change of an upload's parts raises the upload's generation. A replaced part goes to a trash row.
-* All references of a part have one scheme. A copy of a range with two schemes is refused; the client must upload the
+* A part has two rows: one for its **head** (size, ETag and checksums) and one for its chunk references. So completing
+  an upload need not read the references.
+* Each change of an upload's parts increments the upload's generation. A replaced part goes to a trash row.
+* All references of a part have the same scheme. Copying a range with two schemes is refused; the client must upload the
   bytes instead. The same holds for a range of which only some parts are compressed.
 """
 
@@ -51,11 +50,12 @@ from metaraft.state.trash import add_trash
 from metaraft.state.versions import source_version
 
 PART_NUMBER_MAX = 10_000
-"""S3: 'Amazon S3 multipart upload limits'."""
+"""The highest part number of a multipart upload. Source: 'Amazon S3 multipart upload limits'."""
 
 PART_REFERENCES_MAX = 4096
-"""References of one part, which bounds a row and the time to apply a command. A part of 5 GiB has 640, or
-twice as many if it is copied from parts that do not end at chunk boundaries."""
+"""The maximum number of chunk references in one part. The limit bounds the size of a row and the time to apply a
+command. A part of 5 GiB has 640 references, or twice as many if it is copied from parts that do not end at chunk
+boundaries."""
 
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
@@ -69,7 +69,7 @@ class OpenUpload(msgspec.Struct, frozen=True):
 
 
 def find_upload(counters: Counters, bucket: Bucket, key: str, upload_id: bytes) -> OpenUpload | Failed:
-    """The upload in progress with that id. Refused: NoSuchUpload."""
+    """Return the multipart upload in progress with this key and id, or the error NoSuchUpload if there is none."""
     encoded = key.encode()
     if invalid_key(key, encoded) is None and len(upload_id) == UPLOAD_ID_BYTES:
         row_key = upload_key(bucket.space, bucket.bucket_id, encoded, upload_id)
@@ -80,21 +80,21 @@ def find_upload(counters: Counters, bucket: Bucket, key: str, upload_id: bytes) 
 
 
 def open_uploads(counters: Counters, bucket: Bucket, limit: int) -> list[OpenUpload]:
-    """The first uploads in progress in a bucket, `limit` at most."""
+    """Return up to `limit` of the multipart uploads that are in progress in a bucket."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
     rows = islice(counters.rows.scan(start, successor(start)), limit)
     return [OpenUpload(bucket, row_key, _decode_upload(row)) for row_key, row in rows]
 
 
 def part_heads(counters: Counters, space: int, upload_id: bytes) -> dict[int, PartHead]:
-    """An upload's parts by part number, ascending."""
+    """Return the metadata of an upload's parts, without their chunk references, by ascending part number."""
     heads = parts_key(space, upload_id)
     parts = (decode_part_head(value) for _, value in counters.rows.scan(heads, successor(heads)))
     return {head.number: head for head in parts}
 
 
 def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
-    """Add a part with data of its own."""
+    """Add a part with newly uploaded chunks to a multipart upload."""
     if bucket.bucket_id != command.bucket_id:
         return no_such_bucket(command.bucket)
     into = _target(counters, bucket, command)
@@ -115,7 +115,10 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
 
 
 def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
-    """Add a part that shares the chunks of the source version, as of this position in the log."""
+    """Add a part to a multipart upload that shares the chunks of a source version.
+
+    The source is resolved when the command is applied.
+    """
     origin = source_version(counters, bucket.space, command.source_bucket, command.source_key, command.source_which)
     if type(origin) is Failed and origin.code == "NoSuchBucket":
         return origin
@@ -155,7 +158,10 @@ def _too_many_references() -> Failed:
 
 
 def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop: int) -> Part | Failed:
-    """A part without digests for the bytes [start, stop) of a body. An empty range gets the bucket's scheme."""
+    """Return a part, without checksums, that references the bytes [start, stop) of an object's body.
+
+    An empty range gets the bucket's scheme.
+    """
     if isinstance(body, Inline):
         return refused("BadBody", "the source lies in its row and has no chunks to refer to")
     chunks: list[ChunkRef] = []
@@ -176,7 +182,8 @@ def _slice_body(counters: Counters, bucket: Bucket, body: Body, start: int, stop
 
 
 def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: int) -> Iterator[tuple[int, Part]]:
-    """The parts of a body that overlap [start, stop), with their offsets. Reads only these."""
+    """Yield the offset and the part for each part of a body that overlaps the bytes [start, stop). Other parts are not
+    read."""
     position = 0
     match body:
         case Parts(parts):
@@ -196,7 +203,8 @@ def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: 
 
 
 def _clipped(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[ChunkRef]:
-    """The references clipped to [start, stop). The offsets count from the first byte of the first reference."""
+    """Yield the chunk references clipped to the bytes [start, stop). The offsets count from the first byte of the first
+    reference."""
     position = 0
     for ref in chunks:
         begin, end = max(start - position, 0), min(stop - position, ref.length)
@@ -208,7 +216,10 @@ def _clipped(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[Ch
 def _store(
     counters: Counters, into: OpenUpload, number: int, etag: str, part: Part, changes: list[ChunkChange]
 ) -> PartDone | Failed:
-    """Write the rows of a part, over those of the part that it replaces. Refused: QuotaExceeded."""
+    """Write the rows of an uploaded part, replacing an earlier part with the same number.
+
+    Returns the error QuotaExceeded if the part does not fit into a quota.
+    """
     rows, space, upload = counters.rows, into.bucket.space, into.upload
     replaced = find_part(rows, space, upload.upload_id, number)
     more = part.size - (0 if replaced is None else replaced.size)

@@ -1,7 +1,8 @@
-"""The command that sets a quota. Pure: see `metaraft.state.machine`.
+"""Applies the command that sets a quota. Does no I/O (see `metaraft.state.machine`).
 
-A QUOTA row exists only while it has a limit. It gets its count when it is created, and `Counters.charge` changes that
-count at once, so a decision never depends on when a member flushes. Buckets without a quota cost nothing.
+A QUOTA row exists only while it has a limit. Its usage is computed when the row is created. After that,
+`Counters.charge` updates the usage immediately, so a decision never depends on when a member flushes. Buckets without a
+quota have no overhead.
 """
 
 from itertools import chain, islice
@@ -28,7 +29,8 @@ from metaraft.rows.quotas import (
 from metaraft.state.counters import Counters
 
 COUNTED_ROWS_MAX = 200_000
-"""Uploads in progress and their parts that a new quota may count, which bounds the time to apply it."""
+"""The maximum number of uploads in progress and parts that are read to compute the usage of a new quota. The limit
+bounds the time to apply the command."""
 
 
 def set_quota(counters: Counters, space: int, command: SetQuota) -> Result:
@@ -62,7 +64,7 @@ def set_quota(counters: Counters, space: int, command: SetQuota) -> Result:
 
 
 def _subject(counters: Counters, space: int, command: SetQuota) -> tuple[bytes, str, list[Bucket]] | Failed:
-    """The key of the quota's row, the name of its bucket or user, and the buckets that it limits."""
+    """Return the row key of a quota, the name of its bucket or user, and the buckets that it limits."""
     if command.kind == "bucket":
         bucket = counters.bucket_of(space, command.name)
         return bucket if isinstance(bucket, Failed) else (bucket_quota_key(bucket), bucket.name, [bucket])
@@ -77,7 +79,7 @@ def _subject(counters: Counters, space: int, command: SetQuota) -> tuple[bytes, 
 
 
 def _used(counters: Counters, buckets: list[Bucket]) -> Usage | Failed:
-    counters.flush()  # the usage rows lack the changes of this transaction
+    counters.flush()  # writes the pending usage changes, so that the usage rows are up to date
     items = chain.from_iterable(counted(counters.rows, bucket) for bucket in buckets)
     used = total(islice(items, COUNTED_ROWS_MAX))
     if next(items, None) is not None:

@@ -1,6 +1,6 @@
-"""The command that sets rate limits. Pure: see `metaraft.state.machine`.
+"""Applies the command that sets rate limits. Does no I/O (see `metaraft.state.machine`).
 
-The limits are in the row of their bucket or user, and count as access rules. So the API processes cache them.
+The limits are stored in the row of their bucket or user, and count as access rules. So the API processes cache them.
 """
 
 from msgspec.structs import replace

@@ -1,4 +1,5 @@
-"""Adds, moves and removes references to chunks and stripes. Pure. `metaraft.state.chunks` has the rules."""
+"""Adds, moves and removes references to chunks and stripes. Does no I/O. The rules are described in
+`metaraft.state.chunks`."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -25,16 +26,19 @@ from metaraft.rows.schema import (
 from metaraft.state.counters import Counters
 
 SHARED_CHECKED_MAX = 4096
-"""References of a copy whose holders are checked at level 3: 32 GiB in full chunks."""
+"""The maximum number of a copy's chunk references that are checked for durability at feature level 3. With full chunks,
+this covers 32 GiB."""
 
 _DURABLE_CACHED_MAX = 4096
 
 _STRIPE_COST = 6
-"""A stripe counts as this many of these references, so that 5 GiB of full stripes are still checked."""
+"""How many references one erasure-coded stripe counts as toward `SHARED_CHECKED_MAX`. With this value, 5 GiB of full
+stripes are still checked."""
 
 
 class ChunkChange(msgspec.Struct, frozen=True, gc=False):
-    """A chunk row before and after the references of a command are added. A stripe's row has no `before`."""
+    """A planned change to a chunk's row: its value before and after a command adds references. For a stripe's row,
+    `before` is None."""
 
     key: bytes
     scheme: bytes
@@ -46,9 +50,10 @@ class ChunkChange(msgspec.Struct, frozen=True, gc=False):
 def check_new(
     counters: Counters, space: int, scheme: Scheme, parts: Sequence[Part], stored: Iterable[StoredChunk]
 ) -> list[ChunkChange] | Failed:
-    """The changes to chunk rows for the references of a new body, or the refusal. Writes nothing.
+    """Return the changes to chunk rows that add the references of newly uploaded data. Writes nothing.
 
-    The chunks may have been stored before the bucket got its present `scheme`; from level 2 on that is accepted.
+    Returns an error if the chunks are invalid or not durably stored. The chunks may have been stored before the bucket
+    got its current `scheme`; from feature level 2 on, that is accepted.
     """
     if (level := counters.state.level) >= 2 and parts:
         scheme = parts[0].scheme
@@ -125,7 +130,11 @@ def _reference_stripe(
 
 
 def _acknowledged(counters: Counters, space: int, stored: StoredChunk) -> tuple[bytes, ...] | Failed:
-    """The registered disks that acknowledged a chunk, or the refusal."""
+    """Return the registered disks that have acknowledged a chunk.
+
+    Returns the error BadBody if the chunk is invalid, and PutAgain if an acknowledgement is older than the garbage
+    collection horizon.
+    """
     if len(stored.chunk_id) != CHUNK_ID_BYTES or not 0 < stored.size <= CHUNK_BYTES:
         message = f"a chunk has an id of {CHUNK_ID_BYTES} bytes and 1 to {CHUNK_BYTES} bytes, not {stored.size}"
         return refused("BadBody", message)
@@ -141,7 +150,8 @@ def _acknowledged(counters: Counters, space: int, stored: StoredChunk) -> tuple[
 
 
 def _merged(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, added: Chunk) -> ChunkChange | Failed:
-    """The change that adds the references and holders of `added` to a chunk's row."""
+    """Return the change that adds the references and holders of `added` to a chunk's row, or an error if they do not
+    match the row."""
     key = chunk_key(space, scheme, chunk_id)
     if (row := counters.rows.get(key)) is None:
         return ChunkChange(key, scheme, chunk_id, None, added)
@@ -157,10 +167,10 @@ def _merged(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, adde
 
 
 def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
-    """The refusal NotDurable if a copy in `bucket` must not share the chunks of these parts, because the loss of one
-    zone would destroy it. The caller then stores the bytes again.
+    """Check that the chunks of these parts survive the loss of any zone, so that a copy in `bucket` may share them.
 
-    From level 4 on all references are checked, so the time grows with the size of the object.
+    Returns None if they do, and otherwise the error NotDurable. The caller then stores the bytes again. From feature
+    level 4 on all references are checked, so the time grows with the size of the object.
     """
     if counters.state.level < ZONES_LEVEL or bucket.scheme.disks == 1:
         return None
@@ -184,7 +194,7 @@ def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> F
 
 
 def check_copy(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
-    """The changes to chunk rows for one more reference to each chunk of existing parts. Writes nothing."""
+    """Return the changes to chunk rows that add one more reference to each chunk of existing parts. Writes nothing."""
     changes = []
     for (scheme, chunk_id), count in count_references(parts).items():
         if (stripe := read_stripe(counters, space, scheme, chunk_id)) is not None:
@@ -202,7 +212,7 @@ def check_copy(counters: Counters, space: int, parts: Iterable[Part]) -> list[Ch
 
 
 def write_references(counters: Counters, space: int, changes: Iterable[ChunkChange]) -> None:
-    """Write the changes that `check_new` or `check_copy` returned in the same command."""
+    """Write the changes to chunk rows that `check_new` or `check_copy` returned in the same command."""
     rows = counters.rows
     for change in changes:
         before = change.before
@@ -217,7 +227,7 @@ def write_references(counters: Counters, space: int, changes: Iterable[ChunkChan
 def count_references(
     parts: Iterable[Part], counts: Counter[tuple[bytes, bytes]] | None = None
 ) -> Counter[tuple[bytes, bytes]]:
-    """Number of references by (scheme, chunk id). The references are added to `counts` if that is given."""
+    """Count the chunk references of parts by (scheme, chunk id). If `counts` is given, they are added to it."""
     counts = Counter() if counts is None else counts
     for part in parts:
         scheme = scheme_bytes(part.scheme)
@@ -227,8 +237,11 @@ def count_references(
 
 
 def remove_references(counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int]) -> None:
-    """Remove references, counted by (scheme, chunk id). A chunk that loses its last reference may be marked as garbage
-    once the horizon is above `revision`."""
+    """Lower the reference counts of chunks by `counts`, which is keyed by (scheme, chunk id).
+
+    A chunk that loses its last reference may be marked as garbage once the garbage collection horizon is above
+    `revision`.
+    """
     for (scheme, chunk_id), count in counts.items():
         stripe = read_stripe(counters, space, scheme, chunk_id)
         if stripe is None:
@@ -256,8 +269,8 @@ def _release(counters: Counters, space: int, revision: int, scheme: bytes, chunk
 def move_references(
     counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int], scheme: Replicated
 ) -> bool:
-    """Move references, counted by (scheme, chunk id), to `scheme`. Returns whether any chunk has fewer replicas than
-    `scheme` requires.
+    """Move chunk references, counted by (scheme, chunk id), to the rows of `scheme`. Returns whether any chunk then has
+    fewer replicas than `scheme` requires.
 
     The replicas stay on their disks. The holders of the old row are added to the holders of the new row, or replace
     them if the new row is marked as garbage. The old row changes as if its references had been deleted.
@@ -283,13 +296,13 @@ def move_references(
 
 
 def read_chunk(counters: Counters, key: bytes) -> Chunk | None:
-    """The CHUNK row with this key."""
+    """Return the decoded CHUNK row with this key, or None."""
     row = counters.rows.get(key)
     return None if row is None else decode_chunk(row)
 
 
 def read_stripe(counters: Counters, space: int, scheme: bytes, chunk_id: bytes) -> Stripe | None:
-    """The STRIPE row of a chunk; None also if the scheme is not coded."""
+    """Return the decoded STRIPE row of a chunk, or None if there is none or the scheme is not erasure coding."""
     if type(parse_scheme(scheme)) is not Coded:
         return None
     row = counters.rows.get(stripe_key(space, scheme, chunk_id))
@@ -297,17 +310,20 @@ def read_stripe(counters: Counters, space: int, scheme: bytes, chunk_id: bytes) 
 
 
 def stripe_holders(counters: Counters, space: int, scheme: Coded, chunk_id: bytes) -> list[tuple[bytes, ...]]:
-    """The holders of each fragment of a referenced stripe."""
+    """Return, for each fragment of a stripe, the registered disks that store it. The stripe must have references."""
     stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk_id)
     assert stripe is not None, "a referenced stripe has a row"
     return listed_stripe(counters.rows, space, scheme, chunk_id, stripe, counters.zones.by_disk.keys()).holders
 
 
 def registered_holders(counters: Counters, holders: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    """The holders whose disks are in use."""
+    """Return the disks in `holders` that are registered and not removed."""
     return tuple([disk for disk in holders if disk in counters.zones.by_disk])
 
 
 def is_durable(counters: Counters, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-    """Whether replicas on these disks survive the loss of a zone, as far as the feature level checks that."""
+    """Return whether a chunk with replicas on these disks survives the loss of any zone.
+
+    Below the feature level that introduced this check, the result is always True.
+    """
     return counters.state.level < ZONES_LEVEL or counters.zones.is_durable(scheme, holders)

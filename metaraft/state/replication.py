@@ -1,9 +1,11 @@
-"""Commands of bucket replication. Pure: see `metaraft.state.machine`.
+"""Applies the commands of bucket replication. Does no I/O (see `metaraft.state.machine`).
+
+A **link** joins one bucket to one target. Its **backlog** lists the versions that still have to be sent.
 
 Rules:
-* A bucket has a row of rules if and only if it has links, one for each target of the rules.
-* The versions of a key enter a backlog in their order, or before any of them is sent. So the search for existing
-  versions leaves out those that are older than a version which the target may already have.
+* A bucket has a row of replication rules if and only if it has links. It has one link for each target of the rules.
+* The versions of a key enter a backlog in order, or all before any of them is sent. So the scan for existing versions
+  skips versions that are older than a version which the target may already have.
 """
 
 from itertools import islice
@@ -56,7 +58,10 @@ _decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 def set_replication(counters: Counters, bucket: Bucket, command: SetReplication) -> Result:
-    """Replace or remove the rules. A target whose routes for existing versions change gets a new search for them."""
+    """Replace or remove the replication rules of a bucket.
+
+    If the rules that replicate existing versions to a target change, the scan for these versions starts again.
+    """
     rows, space, rules = counters.rows, bucket.space, command.rules
     old = stored.find_rules(rows, bucket)
     if command.replaces not in (None, b"" if old is None else old.document):
@@ -89,7 +94,8 @@ def set_replication(counters: Counters, bucket: Bucket, command: SetReplication)
 
 
 def ask_links(counters: Counters, bucket: Bucket, _command: AskLinks) -> Result:
-    """Store the request in each link."""
+    """Ask the steward to check all replication targets of a bucket and to retry failed versions. The request is stored
+    in each link."""
     revision = counters.revise(bucket.space)
     for link in stored.links_of(counters.rows, bucket):
         put_link(counters, bucket.space, replace(link, asked=revision, answered=0))
@@ -97,7 +103,7 @@ def ask_links(counters: Counters, bucket: Bucket, _command: AskLinks) -> Result:
 
 
 def drop_replication(counters: Counters, bucket: Bucket) -> None:
-    """Delete the rules of a bucket and remove its links, if it has some."""
+    """Delete the replication rules and the links of a bucket, if it has any."""
     if bucket.replication:
         counters.rows.delete(stored.rules_key(bucket))
         for link in list(stored.links_of(counters.rows, bucket)):
@@ -131,7 +137,10 @@ def _remove(counters: Counters, space: int, link: Link) -> None:
 
 
 def advance_link(counters: Counters, space: int, command: AdvanceLink) -> Result:
-    """Delete a part of a removed link, or search a part of the bucket."""
+    """Do one batch of background work for a replication link.
+
+    For a removed link, delete rows of its backlog. Otherwise continue the scan for existing versions to replicate.
+    """
     rows, link = counters.rows, stored.find_link(counters.rows, space, command.link)
     if link is not None and link.removed:
         start = stored.backlog_key(space, link.link_id)
@@ -145,7 +154,10 @@ def advance_link(counters: Counters, space: int, command: AdvanceLink) -> Result
 
 
 def _search(counters: Counters, bucket: Bucket, link: Link, cursor: bytes) -> bytes | None:
-    """Put existing versions into the backlog. Returns where to continue, or None at the end."""
+    """Scan one batch of a bucket's existing versions, and add them to the link's replication backlog.
+
+    Returns the row key at which to continue, or None if the scan is complete.
+    """
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     for _ in range(ROWS_MAX):
         row = counters.rows.first(cursor, successor(base))
@@ -159,7 +171,7 @@ def _search(counters: Counters, bucket: Bucket, link: Link, cursor: bytes) -> by
 
 
 def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Result:
-    """Record an attempt, unless the version or its link is gone."""
+    """Record the result of an attempt to replicate a version. Does nothing if the version or its link was removed."""
     rows, delivery = counters.rows, command.delivery
     link, place = _place_on(counters, space, delivery.link, command.key)
     if link is None or place is None or not 0 < command.revision <= REVISION_MAX:
@@ -171,7 +183,8 @@ def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Resu
     assert found is not None, "a version leaves the backlog when it is removed"
     before = found.version.delivery(link.link_id)
     assert before is not None, "a version in a backlog has a delivery"
-    if before.origin is not None and before.origin.revision > command.turn:  # it is to be sent again since the attempt
+    # The version was queued again after this attempt started.
+    if before.origin is not None and before.origin.revision > command.turn:
         return Done(counters.revision(space))
     if command.is_missing and send_anew(counters, place.bucket, link, command.key, found.version):
         return Done(counters.revision(space))
@@ -197,7 +210,7 @@ def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Resu
 
 
 def note_deliveries(counters: Counters, space: int, command: NoteDeliveries) -> Result:
-    """Record each attempt."""
+    """Record the results of several attempts to replicate versions."""
     for note in command.notes:
         note_delivery(counters, space, note)
     return Done(counters.revision(space))
@@ -210,7 +223,7 @@ def _count_sent(counters: Counters, space: int, link: Link, key: str, version: V
 
 
 def note_link_error(counters: Counters, space: int, command: NoteLinkError) -> Result:
-    """Store the error of a link, unless the link is gone."""
+    """Store the error that keeps a steward from using a replication target. Does nothing if the link was removed."""
     if (link := stored.find_link(counters.rows, space, command.link)) is not None:
         error, slices = with_obstacle(counters, link.obstacles, command.epoch, command.error[:MESSAGE_CHARACTERS_MAX])
         put_link(counters, space, replace(link, error=error, error_slices=slices))
@@ -218,7 +231,7 @@ def note_link_error(counters: Counters, space: int, command: NoteLinkError) -> R
 
 
 def recheck_key(counters: Counters, space: int, command: RecheckKey) -> Result:
-    """Give the newest version that is meant for the link a new turn."""
+    """Put the newest replicated version of a key back into the link's backlog, so that it is sent again."""
     revision = counters.revise(space)
     link, place = _place_on(counters, space, command.link, command.key)
     if link is None or place is None:

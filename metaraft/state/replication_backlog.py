@@ -1,12 +1,15 @@
-"""Keeps the backlogs in step with the versions of their buckets. Pure.
+"""Keeps the replication backlogs consistent with the versions in their buckets. Does no I/O.
+
+A **link** joins one bucket to one target. Its **backlog** lists the versions that still have to be sent.
 
 Rules:
-* A version enters a backlog in the transaction that creates it or changes its tags or lock, so none is ever missed.
-* As in S3, the rules at the time of the write decide where a version goes. A new replica goes nowhere, so two clusters
-  that replicate to each other do not loop.
-* A replica is written only if it follows the key's newest version. So a repeated or late request has no effect.
-* A change of tags or lock goes to each site that has the version, except the site that it came from.
-* A delete marker of lifecycle never hides a replica that a target had before.
+* A version enters a backlog in the transaction that creates it or changes its tags or lock, so no version is ever
+  missed.
+* As in S3, the rules at the time of the write decide where a version is replicated. A new replica is not replicated
+  again, so two clusters that replicate to each other do not loop.
+* A replica is written only if it is newer than the key's newest version. So a repeated or late request has no effect.
+* A change of tags or lock is sent to each site that has the version, except the site that the change came from.
+* A delete marker that a lifecycle rule added never hides a replica that a target had before.
 * The counters of a link are exact.
 """
 
@@ -34,29 +37,34 @@ from metaraft.rows.schema import REVISION_MAX, version_key, versions_key, versio
 from metaraft.state.counters import Counters
 
 KEY_VERSIONS_MAX = 32
-"""Versions of its key that one write examines, which bounds the time to apply it."""
+"""The maximum number of versions of one key that a write examines for replication. The limit bounds the time to apply
+the write."""
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
 
-# ---- what the commands on versions call
+# ---- hooks for the commands that change versions
 
 
 def superseded(origin: VersionOrigin | None, newest: Version | None) -> Failed | None:
-    """The refusal ReplicaSuperseded if a replica must not become the newest version of its key, or None."""
+    """Return the error ReplicaSuperseded if the key already has an incoming replica or a newer version, or None."""
     if origin is None or newest is None or origin.follows(newest.origin):
         return None
     return refused("ReplicaSuperseded", "the key already has this version or a newer one")
 
 
 def as_replica(origin: VersionOrigin | None) -> Replicas | None:
-    """The field `replicas` of a new version, which is a replica if it has an origin."""
+    """Return the value of the field `replicas` for a new version. The version is an incoming replica if `origin` is
+    set."""
     return None if origin is None else Replicas(origin)
 
 
 def note_added(
     counters: Counters, bucket: Bucket, key: str, version: Version, newest: Version | None, *, send: bool
 ) -> Version:
-    """A new version as it is to be stored after `newest`. With `send`, it enters the backlogs that it is meant for."""
+    """Queue a new version for replication, and return the version with its replication state, ready to be stored.
+
+    `newest` is the key's newest version so far. If `send` is false, the version is not added to any backlog.
+    """
     if version.replicas is not None or not (bucket.replication or (newest and newest.replicas)):
         return version
     order_ms = max(version.written_ms, 0 if newest is None else newest.origin.order_ms + 1)
@@ -79,8 +87,11 @@ def note_added(
 def note_changed(
     counters: Counters, bucket: Bucket, key: str, old: Version, new: Version, sender_version: str = ""
 ) -> Version:
-    """A changed version as it is to be stored. Its replicas are to get its new tags, lock or kind of encryption. If the
-    change comes from another site, `sender_version` is the version's revision there."""
+    """Queue a changed version for replication, so that its replicas get its new tags, lock or encryption mode.
+
+    Returns the version with its replication state, ready to be stored. If the change comes from another site,
+    `sender_version` is the version's revision at that site.
+    """
     is_changed = (old.tags, old.lock) != (new.tags, new.lock)
     follows_all = counters.state.level >= VERIFYING_LEVEL
     if new.origin.source:
@@ -112,15 +123,17 @@ def note_changed(
 
 
 def _name_at_target(counters: Counters, delivery: Delivery) -> str:
-    """The `sender_version` of the changes that come from a replica. Its id does not serve, because the replicas at
-    several targets have the same id."""
+    """Return the `sender_version` that the target of a delivery puts into changes of its replica.
+
+    The replica's version id cannot be used for this, because the replicas at all targets have the same id.
+    """
     if counters.state.level < ORIGINALS_LEVEL:
         return delivery.version_id
     return f"{delivery.revision:016x}" if delivery.revision else delivery.version_id[:REVISION_DIGITS]
 
 
 def note_removed(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
-    """Take a version that is deleted permanently out of the backlogs and their counters."""
+    """Remove a permanently deleted version from the replication backlogs and from their counters."""
     for link_id in bucket.replication:
         if waiting := stored.find_waiting(counters.rows, bucket.space, link_id, key, version.revision):
             put_waiting(counters, bucket.space, link_id, waiting, None)
@@ -129,7 +142,8 @@ def note_removed(counters: Counters, bucket: Bucket, key: str, version: Version)
 
 
 def awaits_replication(counters: Counters, bucket: Bucket, key: str, revision: int) -> bool:
-    """Whether a version is in a backlog, or may still enter one."""
+    """Return whether a version is in a replication backlog, or may still be added to one by the scan for existing
+    versions."""
     return any(
         stored.is_unsearched(link, versions_key(bucket.space, bucket.bucket_id, key.encode()))
         or stored.find_waiting(counters.rows, bucket.space, link.link_id, key, revision)
@@ -138,7 +152,8 @@ def awaits_replication(counters: Counters, bucket: Bucket, key: str, revision: i
 
 
 def needs_versioning(bucket: Bucket) -> Failed | None:
-    """The refusal InvalidBucketState if the bucket's versioning must stay enabled, or None."""
+    """Return the error InvalidBucketState if the bucket is replicated, so that its versioning must stay enabled.
+    Otherwise return None."""
     message = "A replication configuration is present on this bucket, so you cannot change the versioning state."
     return refused("InvalidBucketState", message) if bucket.replication else None
 
@@ -147,8 +162,10 @@ def needs_versioning(bucket: Bucket) -> Failed | None:
 
 
 def offer_existing(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
-    """Put a version that the search has found into the backlog, if it belongs there. Returns whether the search goes on
-    to the older versions of its key."""
+    """Add an existing version to a link's backlog, if the rules replicate it and it was not handled before.
+
+    Returns whether the scan should continue with the older versions of the same key.
+    """
     delivery = version.delivery(link.link_id)
     is_left_out = (
         counters.state.level >= VERIFYING_LEVEL
@@ -171,7 +188,10 @@ def offer_existing(counters: Counters, bucket: Bucket, link: Link, key: str, ver
 
 
 def _hides_replica(counters: Counters, bucket: Bucket, key: str, version: Version) -> bool:
-    """Whether a version may be a marker of lifecycle on top of a version that was sent, or that is gone."""
+    """Return whether a version may be a delete marker from a lifecycle rule that would hide a replica at the target.
+
+    That is the case if the version below the marker was replicated, or has been deleted.
+    """
     if counters.state.level < VERIFYING_LEVEL or not may_be_expiry(bucket, version):
         return False
     older = versions_of(counters, bucket, key, 1, below=version.revision)
@@ -179,14 +199,20 @@ def _hides_replica(counters: Counters, bucket: Bucket, key: str, version: Versio
 
 
 def may_be_expiry(bucket: Bucket, version: Version) -> bool:
-    """Whether a version is a delete marker that lifecycle may have added. Below level 4 no marker says who added it."""
+    """Return whether a version is a delete marker that a lifecycle rule may have added.
+
+    Below feature level 4, delete markers do not record who added them.
+    """
     replicas = version.replicas or Replicas(version.origin)
     is_clients = replicas.by_client or replicas.deliveries or replicas.origin.source or version.owner != bucket.owner
     return is_marker(version) and not is_clients
 
 
 def _search_key(counters: Counters, bucket: Bucket, link: Link, key: str) -> bool:
-    """Search one key ahead of its turn, unless it has too many versions. Returns whether the key may be sent."""
+    """Queue the existing versions of one key before the scan reaches the key, unless it has too many versions.
+
+    Returns whether the key is ready to be sent.
+    """
     start = versions_key(bucket.space, bucket.bucket_id, key.encode())
     if link.scan is None or not stored.is_unsearched(link, start):
         return True
@@ -202,13 +228,13 @@ def _search_key(counters: Counters, bucket: Bucket, link: Link, key: str) -> boo
 
 
 def note_copying(counters: Counters, space: int, link_id: int) -> None:
-    """Record that existing versions have entered a backlog."""
+    """Mark a link as copying existing versions, because such versions have entered its backlog."""
     if counters.state.level >= VERIFYING_LEVEL and not (link := link_of(counters, space, link_id)).copying:
         put_link(counters, space, replace(link, copying=True))
 
 
 def let_go_first(counters: Counters, bucket: Bucket, link: Link, key: str) -> None:
-    """Let a key that was sent before go ahead of the existing versions of other keys, if it waits."""
+    """Give the waiting versions of an already replicated key priority over the existing versions of other keys."""
     if _is_copying(counters, link) and stored.next_waiting(counters.rows, bucket.space, link.link_id, key):
         counters.rows.put(stored.express_key(bucket.space, link.link_id, key), b"")
 
@@ -217,11 +243,14 @@ def _is_copying(counters: Counters, link: Link) -> bool:
     return counters.state.level >= VERIFYING_LEVEL and (link.copying or link.scan is not None)
 
 
-# ---- what is sent
+# ---- which versions are replicated
 
 
 def route_for(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> Route | None:
-    """The route by which a version goes over a link or is withheld from it, if there is one."""
+    """Return the replication rule that applies to a version on a link, or None.
+
+    The rule either sends the version, or withholds it because it is encrypted with SSE-KMS.
+    """
     rules = stored.find_rules(counters.rows, bucket)
     assert rules is not None, "a bucket with links has rules"
     route = route_of(rules.routes, link.target, key, version.tags)
@@ -231,7 +260,7 @@ def route_for(counters: Counters, bucket: Bucket, link: Link, key: str, version:
 
 
 def may_send(counters: Counters, bucket: Bucket, link: Link, key: str, version: Version) -> bool:
-    """Whether the present rules cover a version, and it can have a replica."""
+    """Return whether the current replication rules cover a version, and the version can be replicated."""
     route = route_for(counters, bucket, link, key, version)
     is_covered = route is not None and not _is_withheld(route, version)
     return is_covered and version.encryption_mode != "customer" and not may_be_expiry(bucket, version)
@@ -256,33 +285,37 @@ def _leave_out(counters: Counters, bucket: Bucket, link_id: int, version: Versio
 
 
 def _settle(counters: Counters, bucket: Bucket, link_id: int, version: Version) -> None:
-    """A version that is not in the backlog stops counting as left out, if it did."""
+    """If a version outside the backlog was counted as unsendable on a link, count it as settled (deleted or queued
+    again)."""
     delivery = version.delivery(link_id)
     if delivery is not None and delivery.state == "failed" and counters.state.level >= VERIFYING_LEVEL:
         link = link_of(counters, bucket.space, link_id)
         put_link(counters, bucket.space, replace(link, settled=link.settled + 1))
 
 
-# ---- the rows
+# ---- rows
 
 
 def versions_of(
     counters: Counters, bucket: Bucket, key: str, limit: int, *, below: int = REVISION_MAX
 ) -> list[Version]:
-    """The newest versions of a key with revisions `below` one."""
+    """Return up to `limit` versions of a key whose revisions are less than `below`, newest first."""
     start = versions_key(bucket.space, bucket.bucket_id, key.encode())
     rows = counters.rows.scan(version_key(start, below - 1), versions_stop(start))
     return [_decode_version(value) for _, value in islice(rows, limit)]
 
 
 def put_version(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
-    """Store a version whose deliveries have changed."""
+    """Overwrite the row of a version whose replication state has changed."""
     start = versions_key(bucket.space, bucket.bucket_id, key.encode())
     counters.rows.put(version_key(start, version.revision), encode_row(version))
 
 
 def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version) -> Version:
-    """Put a version into a backlog, or give it a new turn there. Returns the version as it is to be stored."""
+    """Add a version to a replication backlog, or mark it to be sent again if it is already there.
+
+    Returns the version with its replication state, ready to be stored.
+    """
     old = stored.find_waiting(counters.rows, bucket.space, delivery.link, key, version.revision)
     if old is None:
         _settle(counters, bucket, delivery.link, version)
@@ -301,13 +334,14 @@ def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, ve
 
 
 def with_delivery(bucket: Bucket, version: Version, delivery: Delivery) -> Version:
-    """The version with a new state on one link, and without its states on links that have been removed."""
+    """Return the version with a new replication state for one link. Its states for removed links are dropped."""
     others = (one for one in _deliveries(version) if one.link != delivery.link and one.link in bucket.replication)
     return replace(version, replicas=Replicas(version.origin, (*others, delivery)))
 
 
 def put_waiting(counters: Counters, space: int, link_id: int, old: Waiting | None, new: Waiting | None) -> None:
-    """Add, replace or delete a version of a backlog, and count it."""
+    """Add, replace or delete an entry of a replication backlog, and update the link's counters. None stands for no
+    entry."""
     rows, link, one = counters.rows, link_of(counters, space, link_id), new or old
     assert one is not None, "there is something to change"
     row_key = stored.waiting_key(space, link_id, one.key, one.revision)
@@ -329,12 +363,12 @@ def put_waiting(counters: Counters, space: int, link_id: int, old: Waiting | Non
 
 
 def link_of(counters: Counters, space: int, link_id: int) -> Link:
-    """A link that exists, with its present counters."""
+    """Return a replication link with its current counters. The link must exist."""
     link = stored.find_link(counters.rows, space, link_id)
     assert link is not None, "a backlog has a link"
     return link
 
 
 def put_link(counters: Counters, space: int, link: Link) -> None:
-    """Store a link."""
+    """Write the row of a replication link."""
     counters.rows.put(stored.link_key(space, link.link_id), encode_row(link))

@@ -1,7 +1,10 @@
-"""Sends versions again: one whose replica is missing or wrong, and one that has become current again. Pure.
+"""Queues versions to be replicated again. Does no I/O.
 
-Replication deletes no version at a target, and S3 cannot insert one below another. So such a version gets a later
-origin on its link, and arrives as a new version. The key's current version follows it, so that the target ends on that.
+This is needed if a version's replica is missing or wrong, or if the version has become current again.
+
+Replication deletes no version at a target, and S3 cannot insert a version below another. So such a version gets a later
+origin on its link, and arrives as a new version. The key's current version is sent after it, so that it is also the
+current version at the target.
 """
 
 from msgspec.structs import replace
@@ -23,11 +26,14 @@ from metaraft.state.replication_backlog import (
 
 
 def note_uncovered(counters: Counters, bucket: Bucket, key: str, removed: Version) -> None:
-    """After the newest version of a key is `removed`, send the one below it to the targets that follow deletions."""
+    """Replicate the version that has become current because the key's newest version was `removed`.
+
+    The version is sent only to targets that replicate deletions, unless `removed` is a delete marker.
+    """
     if not bucket.replication or counters.state.level < VERIFYING_LEVEL:
         return
     for link in stored.links_of(counters.rows, bucket):
-        # The deletion of a replica must not hide its original.
+        # Deleting a replica must not hide the original at the other site.
         may_be_there = is_marker(removed) if removed.origin.source else removed.delivery(link.link_id) is not None
         for version in versions_of(counters, bucket, key, 1) if may_be_there else ():
             route = route_for(counters, bucket, link, key, version)
@@ -44,7 +50,8 @@ def note_uncovered(counters: Counters, bucket: Bucket, key: str, removed: Versio
 def send_anew(
     counters: Counters, bucket: Bucket, link: Link, key: str, version: Version, *, overwrites: bool = False
 ) -> bool:
-    """Put a version into the backlog, and the key's current version after it. Returns whether the rules allow that."""
+    """Queue a version to be replicated again, followed by the key's current version. Returns whether the rules allow
+    that."""
     newest = versions_of(counters, bucket, key, KEY_VERSIONS_MAX)
     current = next((one for one in newest if may_send(counters, bucket, link, key, one)), None)
     if current is None or not may_send(counters, bucket, link, key, version):
@@ -57,7 +64,10 @@ def send_anew(
 
 
 def keep_order(counters: Counters, bucket: Bucket, link_id: int, key: str, revision: int, sent: VersionOrigin) -> None:
-    """After a version has arrived again with the origin `sent`, the key's next waiting version needs a later origin."""
+    """Keep the versions of a key in order at the target, after one of them was sent again with the origin `sent`.
+
+    If the key's next waiting version has an earlier origin, it is queued again with a later origin.
+    """
     if (waiting := stored.next_waiting(counters.rows, bucket.space, link_id, key, revision)) is not None:
         [version] = versions_of(counters, bucket, key, 1, below=waiting.revision + 1)
         delivery = version.delivery(link_id) or Delivery(link_id)

@@ -1,6 +1,7 @@
-"""Commands that begin and record the verifications of links. Pure: see `metaraft.state.machine`.
+"""Applies the commands that start verifications of replication links and record their progress. Does no I/O.
 
-The steward compares. A link stores the position and the counts, so that any steward continues.
+The steward compares the bucket with the target. The link stores the position and the counts, so that any steward can
+continue the verification.
 """
 
 from collections import Counter
@@ -23,11 +24,11 @@ from metaraft.state.replication_resending import send_anew
 from metaraft.state.versions import place_of, version_at
 
 NAMED_MAX = 25
-"""Differences of each kind that a link stores. The others are only counted."""
+"""The maximum number of differences of each kind that a verification lists. Additional differences are only counted."""
 
 
 def verify_links(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Result:
-    """Begin or cancel verifications."""
+    """Start or cancel the verification of a bucket's replicas at one or all of its targets."""
     links = [link for link in stored.links_of(counters.rows, bucket) if command.target in ("", link.target)]
     if not links:
         where = f" to {command.target[:80]!r}" if command.target else ""
@@ -42,7 +43,10 @@ def verify_links(counters: Counters, bucket: Bucket, command: VerifyLinks) -> Re
 
 
 def verify_earlier_replicas(counters: Counters, space: int) -> None:
-    """Releases of level 3 counted a replica as complete even if its target had dropped the encryption or the tags."""
+    """Start a verification of every link that has sent replicas, when the cluster is upgraded to feature level 4.
+
+    Releases of level 3 counted a replica as complete even if its target had dropped the encryption or the tags.
+    """
     for link in list(stored.all_links(counters.rows, space)):
         if link.sent and not link.removed:
             new = Verification(counters.revise(space), counters.state.date_ms, cause="this cluster was upgraded")
@@ -50,7 +54,10 @@ def verify_earlier_replicas(counters: Counters, space: int) -> None:
 
 
 def note_link_checked(counters: Counters, space: int, command: NoteLinkChecked) -> Result:
-    """Record a check, unless the link is gone. After a loss, a verification in progress begins again."""
+    """Record that the steward has checked a replication target. Does nothing if the link was removed.
+
+    If the target has lost a replica, a verification starts, or restarts from the beginning.
+    """
     revision, link = counters.revise(space), stored.find_link(counters.rows, space, command.link)
     if link is None or link.removed:
         return Done(revision)
@@ -70,7 +77,8 @@ def note_link_checked(counters: Counters, space: int, command: NoteLinkChecked) 
 
 
 def note_verified(counters: Counters, space: int, command: NoteVerified) -> Result:
-    """Count a step, and put its repairs into the backlog."""
+    """Record the results of one step of a verification, and add the versions that need repair to the replication
+    backlog."""
     rows, link = counters.rows, stored.find_link(counters.rows, space, command.link)
     if link is None or link.removed or (old := link.verification) is None or old.turn != command.turn:
         return Done(counters.revision(space))
@@ -100,7 +108,8 @@ def note_verified(counters: Counters, space: int, command: NoteVerified) -> Resu
     if new.repairs and new.repaired and (new.position is None or new.position.side == "target"):
         again = replace(_from_start(counters, space, new), repairs=False, overwrites=False)
         stored.replace_verification(rows, space, link, again)
-    elif new.position is None:  # its count also corrects what levels below 4 have not counted
+    # finished; its count of unsendable versions also corrects what feature levels below 4 did not count.
+    elif new.position is None:
         ended = replace(new, date_ms=counters.state.date_ms)
         put_link(counters, space, replace(link, verification=ended, settled=new.unsendable - found["left_out"]))
     else:
@@ -114,7 +123,8 @@ def _from_start(counters: Counters, space: int, old: Verification) -> Verificati
 
 
 def _repair(counters: Counters, link: Link, repair: ReplicaRepair, *, overwrites: bool) -> bool:
-    """Whether the version has entered the backlog."""
+    """Queue a version whose replica is missing or wrong to be sent again. Returns whether the version is in the
+    backlog."""
     bucket = counters.bucket(link.bucket)
     assert bucket is not None, "a link is removed with its bucket"
     place = place_of(bucket, repair.key)

@@ -1,7 +1,7 @@
-"""Commands that replace the wrapped key of a version or an upload. Pure: see `metaraft.state.machine`.
+"""Applies the commands that replace the wrapped key of a version or an upload. Does no I/O.
 
-The object key stays the same, so no data and no other seal changes, and a version keeps its revision. Each replacement
-is conditional on the wrapped key that its sender has read.
+The object's data key stays the same, so neither the data nor any other encrypted field changes, and a version keeps its
+revision. A wrapped key is replaced only if it still has the value that the sender has read.
 """
 
 import msgspec
@@ -24,7 +24,7 @@ _decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
 def rewrap_keys(counters: Counters, space: int, command: RewrapKeys) -> Result:
-    """Replace wrapped keys by those of another version of the same named key."""
+    """Replace the wrapped data keys of objects with keys that are wrapped by another version of the same named key."""
     if len(command.rewraps) > REWRAPS_MAX:
         return refused("BadCommand", f"one command has at most {REWRAPS_MAX} rewraps, not {len(command.rewraps)}")
     for rewrap in command.rewraps:
@@ -45,7 +45,8 @@ def _rewrap(counters: Counters, rewrap: Rewrap) -> None:
 
 
 def set_object_key(counters: Counters, bucket: Bucket, command: SetObjectKey) -> Result:
-    """Put a version under another named key, in the mode `kms`."""
+    """Replace a version's wrapped data key with one that another named key wraps, and set its encryption mode to
+    `kms`."""
     found = readable_version(counters, bucket, command.key, command.which)
     if isinstance(found, Failed):
         return found

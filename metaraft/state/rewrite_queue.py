@@ -1,4 +1,4 @@
-"""The queue of versions that need a rewrite, and the sums over the queue of each bucket."""
+"""Maintains the queue of versions whose data must be rewritten, and each bucket's totals for that queue."""
 
 from msgspec.structs import replace
 
@@ -13,7 +13,8 @@ from metaraft.state.trash import release_body
 
 
 def set_queued(counters: Counters, bucket: Bucket, version_row: bytes, old: Queued | None, new: Queued | None) -> None:
-    """Replace the REWRITE row of a version, and keep the bucket's sums exact. None stands for no row."""
+    """Add, replace or delete a version's entry in the rewrite queue, and update the bucket's totals. None stands for no
+    entry."""
     if new is None:
         counters.rows.delete(queued_key(version_row))
     else:
@@ -36,7 +37,8 @@ def _added(progress: RewriteProgress, queued: Queued | None, sign: int) -> Rewri
 
 
 def unqueue(counters: Counters, bucket: Bucket, version_row: bytes) -> tuple[PartRows, ...]:
-    """Remove a version from the queue, if it is there. Returns the parts that must go to the trash."""
+    """Remove a version from the rewrite queue, if it is queued. Returns the parts of its unfinished rewrite, which must
+    go to the trash."""
     queued = find_queued(counters.rows, version_row)
     if queued is None:
         return ()
@@ -45,23 +47,26 @@ def unqueue(counters: Counters, bucket: Bucket, version_row: bytes) -> tuple[Par
 
 
 def release_draft(counters: Counters, bucket: Bucket, draft: Draft | None) -> tuple[PartRows, ...]:
-    """End a draft. Returns the parts that must go to the trash."""
+    """Discard the draft of an unfinished rewrite. Returns its parts, which must go to the trash."""
     return () if draft is None else release_body(counters, bucket.space, Assembled(draft.upload_id, ())).rows
 
 
 def progress_of(counters: Counters, bucket: Bucket) -> RewriteProgress:
-    """The sums of a bucket."""
+    """Return the totals of a bucket's rewrite queue."""
     return find_progress(counters.rows, bucket) or RewriteProgress()
 
 
 def obstructed(counters: Counters, progress: RewriteProgress, epoch: int, obstacle: str) -> RewriteProgress:
-    """The sums with a new obstacle, or (empty) without one, for the slices of an epoch. The epoch 0 has all slices."""
+    """Return `progress` with `obstacle` as the reason why the rewrites of the steward with this epoch are blocked.
+
+    An empty `obstacle` clears the reason. The epoch 0 applies to the work of all stewards.
+    """
     summary, slices = with_obstacle(counters, progress.obstacles, epoch, obstacle)
     return replace(progress, obstacle=summary, obstacle_slices=slices)
 
 
 def put_progress(counters: Counters, bucket: Bucket, progress: RewriteProgress) -> None:
-    """Write the sums of a bucket. Empty sums have no row."""
+    """Write the totals of a bucket's rewrite queue, or delete their row if they are empty."""
     if progress != RewriteProgress():
         counters.rows.put(progress_key(bucket), encode_row(progress))
     elif counters.rows.get(progress_key(bucket)) is not None:
@@ -69,6 +74,6 @@ def put_progress(counters: Counters, bucket: Bucket, progress: RewriteProgress) 
 
 
 def forget_done(counters: Counters, bucket: Bucket) -> None:
-    """Forget the finished work of a bucket that gets another goal, or is deleted."""
+    """Reset the count of finished rewrites of a bucket, because its storage settings change or it is deleted."""
     progress = replace(progress_of(counters, bucket), done=0, done_bytes=0)
     put_progress(counters, bucket, obstructed(counters, progress, 0, ""))

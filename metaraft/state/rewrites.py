@@ -1,17 +1,19 @@
-"""Rewrites: the steward stores the content of a version again, and one command swaps it in. Pure.
+"""Applies rewrites: the steward stores the content of a version again, and one command swaps the new content in. Does
+no I/O.
 
 Rules:
-* `Convert` queues the versions that need new files to reach their goal (`metaraft.protocol.rewrites`).
-* The new parts collect in a **draft**, a bounded number of references at a time. A draft has the rows of a completed
-  upload, and its references count like any others. So repair keeps its chunks, and garbage collection spares them.
-* A draft belongs to a REWRITE row, and that row to a version. Whatever removes one of them sends the draft to the
-  trash, so no failure of a steward leaks space.
-* `Rewrite` gives the version the draft's parts, and sends the old parts to the trash unless a copy shares them.
-  Revision, ETag, digests, date, tags, ACL and lock stay. Usage, quotas and the feed see no change.
+* `Convert` queues the versions that need new files to reach their **goal**, which is the scheme, encryption and
+  compression that they should have (`metaraft.protocol.rewrites`).
+* The new parts are collected in a **draft**, a bounded number of references at a time. A draft has the same rows as a
+  completed upload, and its references count like any others. So its chunks are repaired, and are not garbage-collected.
+* A draft belongs to a REWRITE row, and that row belongs to a version. Any command that removes the row or the version
+  moves the draft to the trash, so no failure of a steward leaks space.
+* `Rewrite` gives the version the draft's parts, and moves the old parts to the trash unless a copy shares them. The
+  revision, ETag, digests, date, tags, ACL and lock stay the same. Usage, quotas and the change feed are not affected.
 * A draft that only changes the scheme must repeat the version's references exactly. So it cannot change the content,
   and the seals of an encrypted version stay valid.
 * A command checks everything before it writes the first row. Commands of an earlier attempt may arrive at any time, so
-  each one must fit the draft as it is then.
+  each command is checked against the current state of the draft.
 """
 
 from typing import NamedTuple
@@ -54,7 +56,8 @@ _decode_version = msgspec.msgpack.Decoder(Version).decode
 
 
 class _Subject(NamedTuple):
-    """A queued version whose goal is current. `sizes` has the number and size of each of its parts."""
+    """A version that is queued for a rewrite to its current storage settings. `sizes` has the number and size of each
+    of its parts."""
 
     bucket: Bucket
     key: str
@@ -76,7 +79,8 @@ def _subject(counters: Counters, bucket: Bucket, key: str, revision: int) -> _Su
 
 
 def stage_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result:
-    """Add references to the next part of a draft."""
+    """Add chunk references to the next part of a draft, which collects the new content of a version that is being
+    rewritten."""
     if len(command.attempt) != ATTEMPT_BYTES or len(command.references) > staged_references_max(command.scheme):
         return refused("BadCommand", "the name of the attempt has another length, or the references are too many")
     subject = _subject(counters, bucket, command.key, command.revision)
@@ -122,16 +126,22 @@ def stage_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result
 
 
 def _kept(begun: Part | None, start: int, seal: bytes) -> tuple[ChunkRef, ...] | None:
-    """The references of a begun part that come before `start`, or None if the part does not continue there. Each
-    attempt to encrypt a part has its own key and seal, so the references of two attempts must not be joined."""
+    """Return the references of a partly staged part that precede the index `start`, or None if `start` does not
+    continue the part.
+
+    Each attempt to encrypt a part has its own key and seal, so the references of two attempts must not be joined.
+    """
     if not start:
         return ()
     return begun.chunks if begun is not None and (len(begun.chunks), begun.seal) == (start, seal) else None
 
 
 def _is_in_place(command: StagePart, kept: tuple[ChunkRef, ...]) -> bool:
-    """Whether new chunks begin where the `kept` ones end. Two attempts may cut a part into different chunks, and a
-    plain part has no seal that tells them apart."""
+    """Return whether the command's new chunks start at the byte offset where the `kept` references end.
+
+    Two attempts may split a part into different chunks, and an unencrypted part has no seal that distinguishes the
+    attempts.
+    """
     return not (command.compress or command.decompress) or command.offset == _length(kept)
 
 
@@ -140,7 +150,10 @@ def _is_compressed(goal: Goal, source: Part) -> bool:
 
 
 def _source(counters: Counters, subject: _Subject, number: int) -> tuple[PartHead, Part]:
-    """A part of the version, with the head that it has or would have in rows of its own."""
+    """Return the head and the content of a part of the version that is being rewritten.
+
+    For a part that is stored inside the version's row, the head is constructed.
+    """
     body, space = subject.found.version.body, subject.bucket.space
     if isinstance(body, Parts):
         part = body.parts[number - 1]
@@ -156,7 +169,10 @@ def _source(counters: Counters, subject: _Subject, number: int) -> tuple[PartHea
 def _check_references(
     counters: Counters, subject: _Subject, command: StagePart, source: Part, kept: tuple[ChunkRef, ...]
 ) -> list[ChunkChange] | Failed:
-    """The changes to chunk rows for references that follow the `kept` ones, or the refusal."""
+    """Validate the references that a command appends after the `kept` references of a part.
+
+    Returns the changes to chunk rows, or an error if the references do not fit the queued rewrite.
+    """
     goal, space, references = subject.queued.goal, subject.bucket.space, command.references
     asked = Goal(command.scheme, command.encryption is not None, command.compress, command.decompress)
     needs_seal = goal.encrypt or (goal.needs_new_chunks and bool(source.seal))
@@ -175,8 +191,11 @@ def _check_references(
 
 
 def _begin_draft(counters: Counters, subject: _Subject, command: StagePart, revision: int) -> Draft:
-    """A draft inherits the nonce and the ASSEMBLY row of the upload that it replaces, so that a repeated request to
-    complete that upload still gets its result."""
+    """Create the draft that collects the new parts of a version.
+
+    The draft inherits the nonce and the ASSEMBLY row of the upload that it replaces, so that a repeated request to
+    complete that upload still gets its result.
+    """
     body, space = subject.found.version.body, subject.bucket.space
     source_id = body.upload_id if isinstance(body, Assembled) else bytes(NONCE_BYTES)
     upload_id = revision.to_bytes(8) + source_id[-NONCE_BYTES:]
@@ -193,7 +212,7 @@ def _length(references: tuple[ChunkRef, ...]) -> int:
 
 
 def rewrite(counters: Counters, bucket: Bucket, command: Rewrite) -> Result:
-    """Swap the new content of a version in."""
+    """Replace the content of a version with its rewritten content, and remove the version from the rewrite queue."""
     subject = _subject(counters, bucket, command.key, command.revision)
     if isinstance(subject, Failed):
         return subject
@@ -246,7 +265,7 @@ def _unfit(subject: _Subject, command: Rewrite) -> Failed | None:
 
 
 def _into_row(counters: Counters, space: int, body: Assembled) -> Body:
-    """Take the parts of a draft out of their rows, with their references."""
+    """Delete the separate part rows of a draft, and return a body that stores these parts inside the version's row."""
     parts = tuple(parts_of(counters, space, body))
     for number, _ in body.parts:
         counters.rows.delete(part_key(space, body.upload_id, number))
@@ -265,7 +284,7 @@ def _trash(
 
 
 def note_rewrite_error(counters: Counters, bucket: Bucket, command: NoteRewriteError) -> Result:
-    """Store a failure, for the operator."""
+    """Store the error of a failed rewrite, so that the operator can see it."""
     message = command.message[:MESSAGE_CHARACTERS_MAX]
     if not command.key:
         sums = progress_of(counters, bucket)

@@ -1,4 +1,4 @@
-"""Stores the progress of a scan of the chunks in each slice. Pure."""
+"""Stores the progress of the chunk scan separately for each slice, which is a range of chunk ids. Does no I/O."""
 
 from metaraft.protocol.command_and_query import Done
 from metaraft.protocol.commands.steward import ReportSlices
@@ -11,7 +11,8 @@ from metaraft.state.counters import Counters
 
 
 def report_slices(counters: Counters, space: int, command: ReportSlices) -> Result:
-    """Overwrite the rows of slices that the steward holds."""
+    """Store the scan progress that a steward reports for its slices, which are the ranges of chunk ids assigned to
+    it."""
     held = Share(command.epoch, slices_of(counters.rows, command.epoch)).numbers
     rows = {one.number: one for one in command.slices if one.number is not None and one.number in held}
     if len(rows) < len(command.slices):

@@ -1,4 +1,4 @@
-"""Stores the ended sessions of the console until they have expired. Pure."""
+"""Stores the console sessions that users have signed out of, until these sessions expire. Does no I/O."""
 
 from itertools import chain, islice
 
@@ -12,14 +12,16 @@ from metaraft.rows.sign_outs import decode_sign_outs, sign_outs_key, sign_outs_o
 from metaraft.state.counters import Counters
 
 _EXAMINED = 8
-"""Rows that each command examines for expiry. It adds one at most, so expired rows do not pile up."""
+"""The number of rows that each sign-out checks for expiry. A sign-out adds at most one row, so expired rows do not pile
+up."""
 
 _SKEW_S = 3600
-"""An API process ends a session by its own clock, which may be so far behind."""
+"""How long a sign-out is kept after its session has expired. API processes expire sessions by their own clocks, which
+may be this far behind."""
 
 
 def sign_out(counters: Counters, space: int, command: SignOut) -> Result:
-    """End a session, and delete what has expired."""
+    """Record that a console session is signed out, and delete some records of expired sessions."""
     if {len(command.owner), len(command.session)} != {ID_BYTES}:
         return refused("BadCommand", f"an owner and a session have {ID_BYTES} bytes")
     rows, key, start = counters.rows, sign_outs_key(command.owner), sign_outs_key(b"")

@@ -1,18 +1,21 @@
-"""Divides the slices among the stewards, fences their commands, and lets them keep to common rates. Pure.
+"""Divides the background work among the stewards, fences their commands, and coordinates their shared rate limits. Does
+no I/O.
+
+Each chunk and each key belongs to a **slice**. The slices that one steward holds are its **share**.
 
 Rules:
 * One row has all shares, and no two shares have a slice in common. A steward renews its share and the lease of
-  `metaraft.state.lease` with one command. A share that was not renewed for `STEWARD_LEASE_MS` ends with the next
+  `metaraft.state.lease` with one command. A share that was not renewed for `STEWARD_LEASE_MS` is removed by the next
   renewal of another steward.
-* A share that is renewed changes only when its steward has stopped its work. So a hand-over never lets two stewards
-  work on one key.
+* A share that is being renewed changes only after its steward has stopped its work. So during a handover, two stewards
+  never work on the same key.
 * Each change gives the share a new epoch. A command with a previous epoch has no effect, however late it arrives.
-* The fair shares differ by one slice at most. A steward with too few slices waits until enough are free, so that it
+* Fair shares differ in size by at most one slice. A steward with too few slices waits until enough are free, so that it
   interrupts its work only once.
-* A steward that holds the lease without a share may still work on all slices, as it did below level 4. No slice is
-  given out until that steward has stopped, or its lease has expired.
-* An idle steward may **rest**: its renewal is dated in the future. The next renewal of an active steward ends each
-  rest, and that wakes all processes. Each steward then has as much time left as when a usual renewal is due.
+* A steward that holds the lease without a share may still work on all slices, as it did below feature level 4. No slice
+  is assigned until that steward has stopped, or its lease has expired.
+* An idle steward may **rest**: its renewal is dated in the future. The next renewal of an active steward ends all
+  rests, which wakes all processes. Each steward then has as much time left as when a normal renewal is due.
 """
 
 from collections.abc import Callable, Sequence
@@ -42,13 +45,14 @@ from metaraft.state.lease import WithEpoch, fenced, grant_lease, invalid_holder,
 
 _RATE_CHARACTERS_MAX = 255
 _RESERVED_MS_MAX = 1 << 40
-"""Over thirty years. The limit keeps the sum of reservations within the integers of a row."""
+"""How far ahead a rate limit can be reserved: over thirty years. The limit keeps the sum of reservations within the
+integer range of a row."""
 
 _decode_reservations = msgspec.msgpack.Decoder(dict[str, int]).decode
 
 
 def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
-    """Acquire or renew the lease and a share."""
+    """Acquire or renew the steward lease and the steward's share of the background work."""
     if (failed := invalid_holder(command.holder)) is not None:
         return failed
     if not 0 <= (rest_ms := command.rest_ms or 0) <= REST_MS_MAX:
@@ -56,15 +60,17 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
     counters.has_ended_rest = command.rest_ms is None and counters.state.level >= REST_LEVEL and _end_rest(counters)
     granted = grant_lease(counters, command.holder, command.lease_epoch, rest_ms)
     lease_epoch = granted.epoch if isinstance(granted, LeaseGranted) else 0
-    if command.is_working and 0 < command.epoch == lease_epoch:  # the level was raised during its work
+    # The feature level was raised while the steward was working under its lease.
+    if command.is_working and 0 < command.epoch == lease_epoch:
         return ShareGranted(lease_epoch, Share(lease_epoch), must_stop=True)
     shares, now_ms = shares_of(counters.rows), counters.state.state_time_ms
     held = {one.holder: one for one in shares.held if _is_named(one, command) or is_current(counters, one.renewed_ms)}
     own, epoch = held.get(command.holder), shares.epoch
-    if own is not None and not _is_named(own, command):  # a late command, or another process of the same name
+    if own is not None and not _is_named(own, command):  # a delayed command, or another process with the same name
         return ShareGranted(lease_epoch, NO_SHARE)
     if own is None and not lease_epoch and lease_of(counters).holder == command.holder:
-        return ShareGranted(0, NO_SHARE)  # a restart: requests of the previous process may still be in flight
+        # The steward has restarted, and requests of its previous process may still be in flight.
+        return ShareGranted(0, NO_SHARE)
     share = Share(epoch + 1, 0) if own is None else own.share
     held[command.holder] = own = HeldShare(command.holder, share, now_ms + rest_ms)
     fair = share.slices if _awaits_lease_holder(counters, [*held]) else _fair_slices([*held.values()], own)
@@ -76,8 +82,12 @@ def renew_share(counters: Counters, _space: int, command: RenewShare) -> Result:
 
 
 def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
-    """As `fenced`, for work on slices. The epoch of the lease gets NoSlices, because StaleSteward would also end the
-    other workers of a steward of an earlier release."""
+    """Wrap a command handler so that the command fails with StaleSteward unless its epoch belongs to a current share of
+    the work.
+
+    A command with the epoch of the lease fails with NoSlices instead, because StaleSteward would also stop the other
+    workers of a steward of an earlier release.
+    """
     by_lease = fenced(apply)
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
@@ -95,7 +105,8 @@ def fenced_by_share[C: WithEpoch](apply: Callable[[Counters, int, C], Result]) -
 def fenced_by_lease_or_share[C: WithEpoch](
     apply: Callable[[Counters, int, C], Result],
 ) -> Callable[[Counters, int, C], Result]:
-    """As `fenced`, for a command that the holder of the lease and the holders of slices may all send."""
+    """Wrap a command handler so that the command fails unless its epoch belongs to the steward lease or to a current
+    share of the work."""
     by_lease, by_share = fenced(apply), fenced_by_share(apply)
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
@@ -105,7 +116,11 @@ def fenced_by_lease_or_share[C: WithEpoch](
 
 
 def reserve_time(counters: Counters, _space: int, command: ReserveTime) -> Result:
-    """Append a span to the reservations of a rate. The row has the end of the last span of each rate that is in use."""
+    """Reserve the next free time span of a rate limit that all stewards share, and return how long the steward must
+    wait for it.
+
+    One row stores the end of the last reserved span for each rate limit in use.
+    """
     now_ms, row = counters.state.state_time_ms, counters.rows.get(RESERVATIONS_KEY)
     ends = {} if row is None else {rate: end for rate, end in _decode_reservations(row).items() if end > now_ms}
     wait_ms = ends.get(command.rate, now_ms) - now_ms
@@ -116,7 +131,10 @@ def reserve_time(counters: Counters, _space: int, command: ReserveTime) -> Resul
 
 
 def with_obstacle(counters: Counters, obstacles: Obstacles, epoch: int, text: str) -> Obstacles:
-    """Replace the obstacle of the slices of an epoch, or (empty `text`) remove it. Other slices keep theirs."""
+    """Return `obstacles` with `text` as the reason why the work of the steward with this epoch is blocked.
+
+    An empty `text` clears the reason. The reasons for the slices of other stewards are kept.
+    """
     if not text and not obstacles.summary:
         return obstacles
     own = slices_of(counters.rows, epoch)
@@ -131,7 +149,7 @@ def with_obstacle(counters: Counters, obstacles: Obstacles, epoch: int, text: st
 
 
 def _end_rest(counters: Counters) -> bool:
-    """Returns whether a steward has rested."""
+    """Wake all idle stewards by making their renewals due now. Returns whether any steward was idle."""
     lease, shares, now_ms = lease_of(counters), shares_of(counters.rows), counters.state.state_time_ms
     due_ms = now_ms - STEWARD_LEASE_MS // 3 - 1
     held = tuple(replace(one, renewed_ms=due_ms) if one.renewed_ms > now_ms else one for one in shares.held)
@@ -156,7 +174,8 @@ def _awaits_lease_holder(counters: Counters, stewards: Sequence[str]) -> bool:
 
 
 def _fair_slices(held: Sequence[HeldShare], own: HeldShare) -> int:
-    """The slices that a steward should hold next. It keeps as many of its present slices as it may."""
+    """Return the slices that a steward should hold next, as a bit mask. The steward keeps as many of its current slices
+    as possible."""
     count = SLICES // len(held) + (held.index(own) < SLICES % len(held))
     numbers = own.share.numbers + _free(held).numbers
     return own.share.slices if len(numbers) < count else sum(1 << number for number in numbers[:count])

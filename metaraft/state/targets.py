@@ -1,4 +1,5 @@
-"""Commands on targets. Pure: see `metaraft.state.machine`."""
+"""Applies the commands on targets, which are the destinations of replication and of event notifications. Does no
+I/O."""
 
 import re
 
@@ -17,11 +18,12 @@ from metaraft.state.counters import Counters
 from metaraft.state.feed.subscriptions import restarted, revise_subscriptions
 
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_-]{{0,{TARGET_NAME_BYTES_MAX - 1}}}")
-"""A name is the last part of an ARN, so it has only the characters that SQS, SNS and Lambda all allow."""
+"""The valid names of a target. A name is the last part of an ARN, so it may contain only characters that SQS, SNS and
+Lambda all allow."""
 
 
 def set_target(counters: Counters, space: int, command: SetTarget) -> Result:
-    """Create or replace a target."""
+    """Create or replace a target for replication or event notifications."""
     target = command.target
     if not _NAME.fullmatch(target.name):
         allowed = f"1 to {TARGET_NAME_BYTES_MAX} letters, digits, hyphens and underscores"
@@ -48,7 +50,7 @@ def set_target(counters: Counters, space: int, command: SetTarget) -> Result:
 
 
 def remove_target(counters: Counters, space: int, command: RemoveTarget) -> Result:
-    """Remove a target."""
+    """Remove a target, unless a bucket still replicates or sends events to it."""
     target = find_target(counters.rows, command.name)
     if isinstance(target, Failed):
         return target

@@ -1,8 +1,9 @@
-"""Applies transactions, and the commands that check a condition on an object or rename one. Pure.
+"""Applies transactions, and the commands that check a condition on an object or rename an object. Does no I/O.
 
-Each operation is applied by its own function, so all rules of the single command hold for it. A refusal undoes the
-earlier operations. Checking all operations before the first write would not do, because each must see the effects of
-those before it: two of them may share a chunk, a key or the last room under a quota.
+Each operation is applied by the handler of the single command, so all rules of that command hold. If an operation
+fails, the earlier operations are undone. Checking all operations before the first write would not work, because each
+operation must see the effects of the operations before it: two of them may share a chunk or a key, or compete for the
+last free space under a quota.
 """
 
 from collections.abc import Callable, Iterator
@@ -57,7 +58,7 @@ type Apply = Callable[[Counters, int, Any], Result]
 
 
 def transact(apply: Apply, counters: Counters, space: int, command: Transact) -> Result:
-    """Apply all operations or none. `apply` applies one command."""
+    """Apply all operations of a transaction, or none of them. `apply` is the function that applies one command."""
     if not command.operations:
         return Failed("unavailable", "NotApplied", "no transaction is known under this idempotency key")
     if len(command.operations) > OPERATIONS_MAX:
@@ -77,7 +78,8 @@ def transact(apply: Apply, counters: Counters, space: int, command: Transact) ->
                 result = refused("TransactionTooLarge", message)
             if isinstance(result, Failed):
                 log.undo()
-                # A refusal would be kept under the idempotency key, and so answer the attempt that copies the bytes.
+                # NotDurable must not be a refusal here. A refusal is stored under the idempotency key, and would also
+                # be returned to the retry that copies the bytes.
                 kind = "unavailable" if result.code == "NotDurable" else result.kind
                 return replace(result, kind=kind, detail={"operation": str(number), "request": command.request})
             assert isinstance(result, ObjectDone), "each operation is about one object"
@@ -89,9 +91,10 @@ def transact(apply: Apply, counters: Counters, space: int, command: Transact) ->
 
 
 def _ended_upload(counters: Counters, space: int, operation: Operation) -> Failed | None:
-    """The refusal NoSuchUpload for an upload that is already completed or aborted.
+    """Return the error NoSuchUpload if the operation completes an upload that is already completed or aborted, or None.
 
-    CompleteUpload alone would repeat its first result. The other operations would then be applied a second time.
+    Without this check, CompleteUpload would repeat its first result, and the other operations would be applied a second
+    time.
     """
     if not isinstance(operation, CompleteUpload):
         return None
@@ -101,7 +104,7 @@ def _ended_upload(counters: Counters, space: int, operation: Operation) -> Faile
 
 
 def _pieces(operation: Operation, done: ObjectDone) -> int:
-    """About how many chunks or parts an operation has touched."""
+    """Estimate how many chunks or parts an operation of a transaction has touched."""
     match operation:
         case CompleteUpload(parts=parts):
             return len(parts)
@@ -116,7 +119,7 @@ _CHANGED = Failed("unavailable", "SourceChanged", "the source has been changed s
 
 
 def check_object(counters: Counters, space: int, command: CheckObject) -> Result:
-    """Evaluate a condition."""
+    """Check that an object meets a condition, without changing the object."""
     source = source_version(counters, space, command.bucket, command.key, command.which)
     if isinstance(source, Failed):
         if source.code not in _MISSING:
@@ -134,7 +137,7 @@ def check_object(counters: Counters, space: int, command: CheckObject) -> Result
 
 
 def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> ObjectDone | Failed:
-    """Add a version that shares the content of the source, and delete the source."""
+    """Rename an object: add a version that shares the content of the source, and delete the source."""
     failed = invalid_owner(command.owner) or prefix_busy(bucket, command.source_key) or prefix_busy(bucket, command.key)
     place = failed or place_of(bucket, command.key)
     if isinstance(place, Failed):
@@ -149,7 +152,7 @@ def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> 
     failed = failed or unmet(command.condition, present(newest), command.key)
     if failed is not None or command.source_key == command.key:
         return failed or object_done(source, bucket.versioning, existed=True)
-    # A rename needs room under a quota only if the source's version stays, in the bucket or in a snapshot.
+    # A rename needs free quota only if the source version is kept, in the bucket or in a snapshot.
     source_stays = not (makes_null(bucket) and source.null and frees_room(counters.rows, bucket, source.revision))
     failed = no_room(counters, place, newest, source.size) if source_stays else feed_full(counters, bucket)
     if failed := failed or unusable_key(counters, source.encryption):
@@ -161,9 +164,12 @@ def rename_object(counters: Counters, bucket: Bucket, command: RenameObject) -> 
 
 
 def add_shared(counters: Counters, origin: Bucket, source: Version, place: Place, newest: Found | None) -> ObjectDone:
-    """Add a version that is the same object as `source` of the bucket `origin`, except for its date and its lock."""
+    """Add a version that shares the content and the attributes of `source`, except for its date and its lock.
+
+    `origin` is the bucket of `source`.
+    """
     bucket = place.bucket
-    # Every field is named, so that the version never inherits a field that is added to `Version` later.
+    # Every field is listed explicitly, so that the version never inherits a field that is added to `Version` later.
     version = Version(
         revision=counters.revise(bucket.space),
         created_ms=counters.state.date_ms,
@@ -194,7 +200,7 @@ def add_shared(counters: Counters, origin: Bucket, source: Version, place: Place
 
 
 class UndoLog:
-    """`Rows` that remember the previous value of each row that is written."""
+    """A wrapper around `Rows` that saves the previous value of each changed row, so that the changes can be undone."""
 
     def __init__(self, rows: Rows) -> None:
         self._rows = rows
@@ -223,7 +229,7 @@ class UndoLog:
         self._rows.delete(key)
 
     def undo(self) -> None:
-        """Give each written row its previous value."""
+        """Restore the previous value of each changed row."""
         for key, value in self._former.items():
             if value is not None:
                 self._rows.put(key, value)
@@ -238,8 +244,11 @@ class UndoLog:
 
 @contextmanager
 def revocable(counters: Counters) -> Iterator[UndoLog]:
-    """Log the writes inside. If they end with `undo`, the rows and the counters are as before."""
-    counters.flush()  # so that an undo can load the counters from the restored rows
+    """Record the writes inside the `with` block in an undo log.
+
+    If the block calls `undo` as its last step, the rows and the counters are restored to their state before the block.
+    """
+    counters.flush()  # writes the cached counters, so that they can be reloaded from the rows after an undo
     rows = counters.rows
     counters.rows = log = UndoLog(rows)
     try:

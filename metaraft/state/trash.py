@@ -1,15 +1,16 @@
-"""Deferred removal of chunk references: trash rows, and parts that several versions share. Pure.
+"""Removes chunk references in the background through trash rows, and counts the versions that share the parts of an
+upload. Does no I/O.
 
 Rules:
 * A mutation deletes O(1) rows, however many references these rows lead to. It writes *one* trash row, under its
-  revision. The trash row contains the parts that were stored inside a deleted version, and names the parts of uploads,
-  which have rows of their own.
-* `dereference` empties trash rows, the oldest first, at most `ROWS_MAX` references in one command. A part without
-  references counts as one, because its rows are deleted too. A part that exceeds the limit is shortened.
+  revision. The trash row contains the parts that were stored inside a deleted version, and lists the parts of uploads,
+  which have separate rows.
+* `dereference` empties trash rows, oldest first, at most `ROWS_MAX` references in one command. A part without
+  references counts as one reference, because its rows are deleted too. A part that exceeds the limit is shortened.
 * The parts of a completed upload belong to the version that the upload created and to all copies of that version. The
   upload's ASSEMBLY row counts these versions. A copy increments the count before the version that the copy replaces
-  decrements the count. When the count reaches 0, the ASSEMBLY row is deleted at once and the parts go to the trash. So
-  an ASSEMBLY row exists only together with all of its parts.
+  decrements the count. When the count reaches 0, the ASSEMBLY row is deleted immediately and the parts go to the trash.
+  So an ASSEMBLY row exists only together with all of its parts.
 """
 
 from collections import Counter
@@ -47,7 +48,8 @@ type _Counts = Counter[tuple[bytes, bytes]]
 
 
 class Released(msgspec.Struct, frozen=True):
-    """The parts that only a deleted version referenced: `parts` from its row, or the part `rows` of an upload."""
+    """The parts that only a deleted version referenced, and that go to the trash. `parts` were stored inside the
+    version's row, and `rows` lists parts of an upload that have separate rows."""
 
     parts: tuple[Part, ...] = ()
     rows: tuple[PartRows, ...] = ()
@@ -57,7 +59,8 @@ class Released(msgspec.Struct, frozen=True):
 
 
 def find_assembly(counters: Counters, space: int, upload_id: bytes) -> Assembly | None:
-    """The ASSEMBLY row of a completed upload; None once no version has its parts."""
+    """Return the ASSEMBLY row of a completed upload, which counts the versions that use its parts. Returns None if no
+    version uses them."""
     if len(upload_id) != UPLOAD_ID_BYTES:
         return None
     row = counters.rows.get(assembly_key(space, upload_id))
@@ -65,8 +68,10 @@ def find_assembly(counters: Counters, space: int, upload_id: bytes) -> Assembly 
 
 
 def share_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket, target: Bucket) -> None:
-    """Count one more version that references the parts of a completed upload. The new version is a copy from the bucket
-    `source` to the bucket `target`, which may be the same bucket."""
+    """Increment the number of versions that reference the parts of a completed upload.
+
+    The new version is a copy from the bucket `source` to the bucket `target`, which may be the same bucket.
+    """
     assembly = find_assembly(counters, space, upload_id)
     assert assembly is not None, "the source of a copy has its parts"
     known = counters.state.level >= 2 and (assembly.count == 1 or assembly.bucket_id == source.bucket_id)
@@ -76,7 +81,7 @@ def share_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket
 
 
 def release_body(counters: Counters, space: int, body: Body) -> Released:
-    """Release the body of a version that is being deleted. Returns what must go to the trash."""
+    """Release the body of a version that is being deleted. Returns the parts that must go to the trash."""
     match body:
         case Parts():
             return Released(body.parts)
@@ -103,7 +108,8 @@ def add_trash(counters: Counters, space: int, revision: int, trash: Trash) -> No
 
 
 def dereference(counters: Counters, space: int, command: Dereference) -> Result:
-    """Remove references of trash rows, the oldest first."""
+    """Process one batch of trash rows, oldest first: lower the reference counts of their chunks, and delete the emptied
+    rows."""
     start = space_key(space, Kind.TRASH)
     stop = successor(start)
     row = counters.rows.first(start, stop)
@@ -127,7 +133,10 @@ def dereference(counters: Counters, space: int, command: Dereference) -> Result:
 def _take_references(
     counters: Counters, space: int, trash: Trash, left: int, counts: _Counts
 ) -> tuple[int, Trash | None]:
-    """Add up to `left` references of a trash row to `counts`. Returns the unused limit and the rest of the row."""
+    """Move up to `left` chunk references from a trash row to `counts`.
+
+    Returns the unused part of `left`, and the remainder of the row or None if the row is empty.
+    """
     taken, parts = _split(trash.parts, left)
     count_references(taken, counts)
     for part in taken:
@@ -143,7 +152,8 @@ def _take_references(
 
 
 def _split(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple[Part, ...]]:
-    """Split parts in two: the parts with the first `limit` references, and the parts with the remaining references."""
+    """Split `parts` into the parts that have the first `limit` chunk references, and the parts that have the remaining
+    references."""
     for place, part in enumerate(parts):
         if len(part.chunks) > limit:
             first = msgspec.structs.replace(part, chunks=part.chunks[:limit])
@@ -156,7 +166,10 @@ def _split(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple
 def _take_rows(
     counters: Counters, space: int, rows: PartRows, left: int, counts: _Counts
 ) -> tuple[int, PartRows | None]:
-    """Like `_take_references`, for parts that have rows of their own."""
+    """Move up to `left` chunk references from the separately stored parts of an upload to `counts`.
+
+    Returns the unused part of `left`, and the remaining parts or None.
+    """
     upload_id, numbers = rows.upload_id, rows.numbers
     if numbers is None:
         heads = parts_key(space, upload_id)
@@ -177,9 +190,9 @@ def _take_rows(
 def _take_part(
     counters: Counters, space: int, upload_id: bytes, number: int, left: int, counts: _Counts
 ) -> tuple[int, bool]:
-    """Add references of one part to `counts`, then delete its rows, or shorten them if the limit is reached.
+    """Move up to `left` chunk references of one part to `counts`. Delete the part's rows if no references remain.
 
-    Returns the rest of the limit, and whether the part still has references.
+    Returns the unused part of `left`, and whether the part still has references.
     """
     head_row = part_key(space, upload_id, number)
     chunks_row = part_key(space, upload_id, number, Kind.PART_CHUNKS)

@@ -1,4 +1,7 @@
-"""Keeps the TWIN rows, by which quotas count a restored version and its source once (`metaraft.protocol.quotas`)."""
+"""Maintains the TWIN rows, which make quotas count a restored version and its source only once.
+
+Such versions share their content, and are called **twins** (`metaraft.protocol.quotas`).
+"""
 
 from metaraft.protocol.model import Bucket, Version
 from metaraft.rows.encoding import encode_row
@@ -7,13 +10,15 @@ from metaraft.state.counters import Counters
 
 
 def add_twin(counters: Counters, bucket: Bucket, source: Version, revision: int) -> None:
-    """Take back what the quotas have counted for the new version with this revision."""
+    """Record that the restored version `revision` shares its content with `source`, and refund its quota usage so that
+    both count once."""
     _write(counters, bucket, (*twins_of(counters.rows, bucket, source.revision), source.revision, revision))
     _discount(counters, bucket, source.size, 1)
 
 
 def release_twin(counters: Counters, bucket: Bucket, version: Version) -> None:
-    """If a version that is deleted for good has twins, let these count in its place."""
+    """Remove a permanently deleted version from its twins (restored versions that share its content). The remaining
+    twins take over its quota usage."""
     if twins := twins_of(counters.rows, bucket, version.revision):
         counters.rows.delete(twin_key(bucket, version.revision))
         _write(counters, bucket, twins)

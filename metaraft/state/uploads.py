@@ -1,11 +1,12 @@
-"""Commands on multipart uploads: create, complete, abort. Pure: see `metaraft.state.machine`; `metaraft.state.parts`
-has the commands on parts.
+"""Applies the commands that create, complete and abort multipart uploads. Does no I/O.
+
+The commands on parts are in `metaraft.state.parts`.
 
 Rules:
 * A command checks everything before it writes the first row.
 * An upload id consists of the revision that created the upload and a nonce. So ids are unique, and sort by creation.
-* Completing leaves the parts in their rows and adds a version that names them: O(parts), without reading their
-  references. Aborting is O(1), and O(parts) under a quota. Unused parts go to a trash row.
+* Completing an upload leaves the parts in their rows and adds a version that lists them. It takes O(parts), and does
+  not read their references. Aborting takes O(1), or O(parts) under a quota. Unused parts go to a trash row.
 * Completing is idempotent while the version exists, because a client that lost the response repeats the request. The
   ASSEMBLY row has the values that are needed to return the first result again.
 """
@@ -52,7 +53,7 @@ _REVISION = struct.Struct(">Q")
 
 
 def create_upload(counters: Counters, space: int, command: CreateUpload) -> Result:
-    """Create an upload."""
+    """Create a multipart upload."""
     place = destination(counters, space, command)
     if isinstance(place, Failed):
         return place
@@ -163,21 +164,26 @@ def _encryption_of(upload: Upload, command: CompleteUpload) -> Encryption | None
 
 
 def _completed_before(counters: Counters, bucket: Bucket, command: CompleteUpload) -> ObjectDone | None:
-    """The result with which this upload was completed, as long as its version exists."""
+    """Return the original result of an upload that is already completed, or None if its version does not exist any
+    more."""
     place = place_of(bucket, command.key)
     if isinstance(place, Failed):
         return None
     assembly = find_assembly(counters, bucket.space, _rewritten_id(counters, place, command.upload_id))
     if assembly is None:
         return None
-    found = version_at(counters, place, assembly.revision)  # no other key has a version of that revision
+    # Revisions are unique, so this finds nothing if the upload belongs to another key.
+    found = version_at(counters, place, assembly.revision)
     if found is None or found.version.etag != ((command.original and command.original.etag) or command.etag):
         return None
     return object_done(found.version, assembly.versioning, existed=assembly.existed, lifecycle=bucket.lifecycle)
 
 
 def _rewritten_id(counters: Counters, place: Place, upload_id: bytes) -> bytes:
-    """The id under which the parts of an upload are stored. A rewrite gives them a later id with the same nonce."""
+    """Return the upload id under which the parts of a completed upload are stored.
+
+    If the version was rewritten, its parts are stored under a later id with the same nonce.
+    """
     if counters.state.level < 3 or find_assembly(counters, place.bucket.space, upload_id) is not None:
         return upload_id
     newest = newest_version(counters, place)
@@ -214,7 +220,7 @@ def end_upload(counters: Counters, found: OpenUpload) -> int:
 
 
 def _release_parts(counters: Counters, found: OpenUpload) -> None:
-    """Stop counting the parts of an upload that ends against the quotas of its bucket."""
+    """Subtract the parts of an upload that is being completed or aborted from the quota usage of its bucket."""
     if found.bucket.limited:
         heads = part_heads(counters, found.bucket.space, found.upload.upload_id)
         counters.charge(found.bucket, -sum(head.size for head in heads.values()))

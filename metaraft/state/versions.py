@@ -1,19 +1,21 @@
-"""The versions of one key: finds, adds and removes them. Pure.
+"""Finds, adds and removes the versions of an object key. Does no I/O.
 
 Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning', 'How S3 Versioning works'):
 * Each version of a key is one row, and the row of the newest version sorts first. A version is a null version if it was
   created while the bucket's versioning was off or suspended, or if its original is a null version. A key has at most
   one null version.
-* **A key has a NULL row if and only if it has a null version that is not its newest version.** The NULL row names that
-  version. So two reads find the null version, however many versions the key has, and each operation here touches O(1)
-  rows.
+* **A key has a NULL row if and only if it has a null version that is not its newest version.** The NULL row points to
+  that version. So two reads find the null version, however many versions the key has, and each operation here touches
+  O(1) rows.
 * A new null version replaces the key's null version, even if that is not the newest version. Any other new version is
   added to the existing versions. Versioning cannot be turned off again, so in a bucket with versioning off a key has
   only a null version.
-* A new version that is stored otherwise than it should be gets a CONVERSION row (`metaraft.state.conversion`).
+* A new version that is not stored according to its storage settings gets a CONVERSION row
+  (`metaraft.state.conversion`).
 * A version is never removed while object lock protects it (`metaraft.state.locks`).
-* Each version that is added or removed is recorded in the bucket's feed, if that is on (`metaraft.state.feed`).
-* A version that a snapshot or the history covers is preserved when it is removed (`metaraft.state.bucket_snapshots`).
+* Each version that is added or removed is recorded in the bucket's change feed, if the feed is on
+  (`metaraft.state.feed`).
+* A version that a snapshot or the history needs is preserved when it is removed (`metaraft.state.bucket_snapshots`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
 
@@ -65,7 +67,7 @@ _NOTHING = Released()
 
 
 class Place(msgspec.Struct, frozen=True, gc=False):
-    """An object key in a bucket; `versions` is the prefix of its versions' row keys."""
+    """An object key in a bucket. `versions` is the common prefix of the row keys of the object's versions."""
 
     bucket: Bucket
     key: str
@@ -73,7 +75,7 @@ class Place(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def null_row(self) -> bytes:
-        """Key of the NULL row."""
+        """The key of the NULL row, which points to the object's null version if that is not the newest version."""
         return null_key(self.bucket.space, self.bucket.bucket_id, self.key.encode())
 
 
@@ -86,7 +88,7 @@ class Found(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def is_marker(self) -> bool:
-        """Whether it is a delete marker."""
+        """Whether the version is a delete marker."""
         return type(self.version.body) is DeleteMarker
 
 
@@ -94,21 +96,21 @@ class Found(msgspec.Struct, frozen=True, gc=False):
 
 
 def place_of(bucket: Bucket, key: str) -> Place | Failed:
-    """The place of an object key in a bucket. Refused: InvalidKey."""
+    """Return the location of an object key in a bucket, or the error InvalidKey if the key is not valid."""
     if (reason := invalid_key(key, encoded := key.encode())) is not None:
         return refused("InvalidKey", reason)
     return Place(bucket, key, versions_key(bucket.space, bucket.bucket_id, encoded))
 
 
 def invalid_owner(owner: str) -> Failed | None:
-    """The refusal InvalidOwner if the name is too long for a row key, or None."""
+    """Return the error InvalidOwner if an owner's name is too long for a row key, or None."""
     if len(owner.encode()) > OWNER_BYTES_MAX:
         return refused("InvalidOwner", f"an owner has at most {OWNER_BYTES_MAX} bytes")
     return None
 
 
 def invalid_acl(acl: Acl | None) -> Failed | None:
-    """The refusal BadAcl if an ACL is too long, or None."""
+    """Return the error BadAcl if an ACL has too many grants or a grantee that is too long, or None."""
     if acl is None or (len(acl) <= GRANTS_MAX and all(len(one.grantee.encode()) <= OWNER_BYTES_MAX for one in acl)):
         return None
     return refused("BadAcl", f"an ACL has at most {GRANTS_MAX} grants, and a grantee at most {OWNER_BYTES_MAX} bytes")
@@ -117,8 +119,11 @@ def invalid_acl(acl: Acl | None) -> Failed | None:
 def destination(
     counters: Counters, space: int, command: PutObject | CopyObject | CreateUpload, bucket_id: int | None = None
 ) -> Place | Failed:
-    """Where a command writes an object. Refused: NoSuchBucket, InvalidKey, InvalidOwner, BadAcl, an invalid lock, an
-    unusable key."""
+    """Validate the common fields of a command that writes an object, and return the bucket and key that it writes to.
+
+    Returns an error if the bucket does not exist (NoSuchBucket), if the key, owner, ACL or lock is invalid (InvalidKey,
+    InvalidOwner, BadAcl, or the lock's error), or if the named encryption key cannot be used.
+    """
     bucket = counters.bucket_of(space, command.bucket, bucket_id)
     place = bucket if type(bucket) is Failed else place_of(bucket, command.key)
     if type(place) is Failed:
@@ -133,7 +138,10 @@ def destination(
 
 
 def against_default(bucket: Bucket, encryption: Encryption | None) -> Failed | None:
-    """The refusal EncryptionChanged for a write that was prepared before its bucket forbade it, or None."""
+    """Return the error EncryptionChanged if the bucket's encryption settings forbid a write's `encryption`, or None.
+
+    This happens if the settings changed after the write was prepared.
+    """
     if (default := bucket.encryption) is None:
         return None
     is_blocked = encryption is not None and encryption.mode == "customer" and default.blocks_customer_keys
@@ -143,20 +151,21 @@ def against_default(bucket: Bucket, encryption: Encryption | None) -> Failed | N
 
 
 def newest_version(counters: Counters, place: Place) -> Found | None:
-    """The newest version of a key, which may be a delete marker. Costs one seek."""
+    """Return the newest version of a key, which may be a delete marker, or None. Costs one seek."""
     row = counters.rows.first(place.versions, versions_stop(place.versions))
     return None if row is None else Found(row[0], _decode_version(row[1]))
 
 
 def version_at(counters: Counters, place: Place, revision: int) -> Found | None:
-    """The version with that revision."""
+    """Return the version of a key that has this revision, or None."""
     row_key = version_key(place.versions, revision)
     row = counters.rows.get(row_key)
     return None if row is None else Found(row_key, _decode_version(row))
 
 
 def named_version(counters: Counters, place: Place, which: Which, newest: Found | None) -> Found | None:
-    """The version that `which` names. A null version cannot be named by its revision."""
+    """Return the version of a key that `which` specifies, or None. A null version cannot be specified by its
+    revision."""
     if which.revision is None:
         return _null_version(counters, place, newest)
     for revision in candidates(counters.rows, place.versions, which):
@@ -185,9 +194,11 @@ def _null_version(counters: Counters, place: Place, newest: Found | None) -> Fou
 
 
 def readable_version(counters: Counters, bucket: Bucket, key: str, which: Which | None) -> Found | Failed:
-    """The current version or the version `which`, unless it is a delete marker.
+    """Return the version `which` of an object, or its current version if `which` is None. Never returns a delete
+    marker.
 
-    Refused: NoSuchKey; NoSuchVersion and VersionIsDeleteMarker for `which`.
+    Returns the error NoSuchKey if the object has no current version. With `which`, returns NoSuchVersion if that
+    version does not exist, and VersionIsDeleteMarker if it is a delete marker.
     """
     place = place_of(bucket, key)
     found = None
@@ -200,11 +211,15 @@ def readable_version(counters: Counters, bucket: Bucket, key: str, which: Which 
 def source_version(
     counters: Counters, space: int, name: str, key: str, which: Which | None
 ) -> tuple[Bucket, Found] | Failed:
-    """As `readable_version`, for the source of a copy in the bucket or alias `name`. Also refused: NoSuchBucket."""
+    """Return the bucket and the version that a copy reads from. `name` is a bucket name or the alias of a snapshot.
+
+    Returns the error NoSuchBucket if there is no such bucket or alias, and otherwise the same errors as
+    `readable_version`.
+    """
     bucket = counters.bucket_of(space, name)
     if isinstance(bucket, Bucket):
         found = readable_version(counters, bucket, key, which)
-    elif counters.state.level < 3:  # earlier releases know no aliases, and refuse in other words
+    elif counters.state.level < 3:  # earlier releases do not support aliases, and their error message differs
         return bucket
     else:
         view = view_of_alias(counters.rows, space, name, (counters.state, counters.revision(space)))
@@ -229,7 +244,8 @@ def _readable(found: Found | None, bucket: str, key: str, which: Which | None) -
 
 
 def present(found: Found | None) -> Present | None:
-    """The properties that conditions compare; None for a delete marker, which is no object."""
+    """Return the ETag, date and size that conditional requests compare, or None if there is no version or it is a
+    delete marker."""
     if found is None or found.is_marker:
         return None
     return Present(found.version.etag, found.version.created_ms, found.version.size)
@@ -239,14 +255,14 @@ def present(found: Found | None) -> Present | None:
 
 
 def makes_null(bucket: Bucket, original: Original | None = None) -> bool:
-    """Whether a new version in this bucket is a null version."""
+    """Return whether a new version in this bucket gets the version id `null`."""
     if original is not None and original.version_id:
         return original.version_id == NULL
     return bucket.versioning != "enabled"
 
 
 def prefix_busy(bucket: Bucket, key: str) -> Failed | None:
-    """The error PrefixBusy if only a job may change this key now, or None."""
+    """Return the error PrefixBusy if a running rename or clone job has reserved this key, or None."""
     if not key.startswith(bucket.busy):
         return None
     return Failed(
@@ -257,8 +273,12 @@ def prefix_busy(bucket: Bucket, key: str) -> Failed | None:
 def no_room(
     counters: Counters, place: Place, newest: Found | None, size: int, original: Original | None = None
 ) -> Failed | None:
-    """The error QuotaExceeded, FeedFull or PrefixBusy if a new version cannot be added, or None. `size` is what its
-    content adds."""
+    """Return an error if a new version cannot be added now, or None. `size` is the number of bytes that the version
+    adds.
+
+    The error is PrefixBusy if a job has reserved the key, FeedFull if the change feed is full, and QuotaExceeded if the
+    version does not fit into a quota.
+    """
     if place.bucket.busy and (failed := prefix_busy(place.bucket, place.key)) is not None:
         return failed
     if place.bucket.feed and (failed := feed_full(counters, place.bucket)) is not None:
@@ -271,7 +291,7 @@ def no_room(
     return over_quota(counters.rows, place.bucket, *change)
 
 
-def add_version(  # noqa: PLR0912 - a branch for each feature saves its call
+def add_version(  # noqa: PLR0912 - each feature has its own branch, which avoids a call when the feature is unused
     counters: Counters,
     place: Place,
     newest: Found | None,
@@ -282,12 +302,14 @@ def add_version(  # noqa: PLR0912 - a branch for each feature saves its call
     send: bool = True,
     original: Original | None = None,
 ) -> ObjectDone:
-    """Add `version` as the newest version of its key, after `newest`. The replaced version and the `unlisted` parts go
-    to the trash. `converted` says whether the part rows of `version` have the right schemes. Without
-    `send`, the version is not replicated. The version gets its id here, and what it keeps of an admitted `original`.
+    """Add `version` as the newest version of its key, on top of `newest`, and assign its version id.
 
-    The caller must add the references of `version` first. Then a chunk that `version` shares with the replaced version
-    keeps a count above 0.
+    A version that it replaces and the `unlisted` parts go to the trash. `converted` says whether the part rows of
+    `version` already have the right schemes. If `send` is false, the version is not replicated. If `original` is given,
+    the version keeps the original's id, date and ETag.
+
+    The caller must add the chunk references of `version` first. Then a chunk that `version` shares with the replaced
+    version keeps a count above 0.
     """
     rows, bucket = counters.rows, place.bucket
     assert version.null == makes_null(bucket), "the bucket's versioning decides which versions are null"
@@ -351,8 +373,10 @@ def _as_original(bucket: Bucket, version: Version, original: Original) -> Versio
 
 
 def remove_version(counters: Counters, place: Place, newest: Found, found: Found, *, bypass: bool) -> int | Failed:
-    """Delete the version `found` permanently, and return the revision of this mutation. `newest` is the newest version
-    of the key. Refused: ObjectLocked."""
+    """Delete the version `found` permanently, and return the revision of this mutation.
+
+    `newest` is the newest version of the key. Returns the error ObjectLocked if object lock protects the version.
+    """
     if found.version.lock and (failed := protection(counters.state, found.version.lock, bypass=bypass)):
         return failed
     rows, revision = counters.rows, counters.revise(place.bucket.space)
@@ -379,10 +403,11 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
 
 
 def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: Found | None, revision: int) -> None:
-    """Keep the heads of a key before a change, if a reader of a point could find them only by reading many rows.
+    """Before a change, preserve which versions of a key are current and null (its `Heads`), if a snapshot read would
+    otherwise have to scan many rows to find them.
 
-    That is so for the current version if an ended version is newer. It is so for a null version that ends now, if any
-    other version is newer.
+    That is the case for the current version if a preserved version is newer. It is the case for a null version that is
+    being removed, if any other version is newer.
     """
     bucket, rows = place.bucket, counters.rows
     if bucket.versioning == "off":
@@ -396,7 +421,11 @@ def _keep_heads(counters: Counters, place: Place, newest: Found | None, ending: 
 
 
 def _remove(counters: Counters, place: Place, found: Found, revision: int) -> Released:
-    """Delete a version's row and its usage in the mutation `revision`. Returns what must go to the trash."""
+    """Delete a version's row in the mutation `revision`, and subtract its usage. Preserve the version if a snapshot or
+    the history needs it.
+
+    Returns the parts that must go to the trash.
+    """
     counters.rows.delete(found.row_key)
     if place.bucket.replication:
         note_removed(counters, place.bucket, place.key, found.version)
@@ -408,8 +437,10 @@ def _remove(counters: Counters, place: Place, found: Found, revision: int) -> Re
 
 
 def release_version(counters: Counters, bucket: Bucket, found: Found) -> Released:
-    """Release what a version holds, whose VERSION row or PAST row has been deleted for good. Its references are removed
-    later, from the trash."""
+    """Update the counts and indexes that refer to a version whose row has been deleted permanently.
+
+    Returns the parts that must go to the trash. Their chunk references are removed later.
+    """
     version = found.version
     if version.encryption:
         recount(counters, version, None)
@@ -431,9 +462,13 @@ def _add_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) 
 
 
 def object_done(version: Version, versioning: Versioning, *, existed: bool, lifecycle: int = 0) -> ObjectDone:
-    """The result for a version. `existed`: the key had a current version before. For a new version, `lifecycle` is that
-    of its bucket. The result then has what the API needs to name the date of the version's expiry."""
-    return ObjectDone(  # each keyword would be searched among the names of the fields
+    """Return the result of a command that wrote or read `version`. `existed` says whether the key had a current version
+    before.
+
+    For a new version, `lifecycle` is the value of the bucket's `lifecycle`. If that is not 0, the result includes the
+    tags, which the API needs to compute the version's expiry date.
+    """
+    return ObjectDone(  # positional arguments for speed: each keyword would need a search of the field names
         version.revision,
         version.created_ms,
         version.etag,

@@ -1,4 +1,4 @@
-"""Compares the current versions of a bucket in two views, key by key. Pure reads."""
+"""Compares the objects of a bucket at two points in time, key by key. Only reads rows."""
 
 from collections.abc import Iterator
 from typing import NamedTuple
@@ -10,7 +10,11 @@ from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, success
 
 
 class Compared(NamedTuple):
-    """A key that was examined. If it has `changed`, `old` and `new` are its objects, or None where it has none."""
+    """The result of comparing one key in two views of a bucket.
+
+    If the key has `changed`, `old` and `new` are its objects in the two views, or None where it has no object.
+    Otherwise both are None.
+    """
 
     key: bytes
     old: Version | None = None
@@ -22,11 +26,14 @@ class Compared(NamedTuple):
 
 
 def differences(old: View, new: View, prefix: bytes, after: bytes, *, for_restore: bool = False) -> Iterator[Compared]:
-    """One item for each key with a prefix after the key `after`, also if it is unchanged or in neither view. So the
-    caller can bound the work, and continue after any item. Both arguments must be short enough for keys.
+    """Compare two views of a bucket, and yield a result for each key that has `prefix` and sorts after `after`.
 
-    A plain object differs from an encrypted one, unless the steward is going to encrypt it. With `for_restore` it does
-    not if it is the one in `new`, so that no restore replaces an object only to decrypt it.
+    Keys that are unchanged or in neither view are yielded too, so the caller can bound the work and continue after any
+    result. `prefix` and `after` must not be longer than an object key.
+
+    An unencrypted object differs from an encrypted object, unless the steward is going to encrypt it. With
+    `for_restore`, an unencrypted object in `new` does not differ either, so that no restore replaces an object only to
+    decrypt it.
     """
     start = old.base + prefix
     position, stop = max(start, old.base + after + b"\x01") if after else start, successor(start)
@@ -51,8 +58,8 @@ def _object(view: View, row: Row | None) -> Version | None:
 
 
 def is_same_object(one: Version, other: Version) -> bool:
-    """Whether two versions have equal content, metadata and tags, and the same readers. A restored version equals the
-    one that it copies."""
+    """Return whether two versions have the same content, metadata, tags and access. A restored version equals its
+    source."""
     if (one.tags, one.owner, one.acl) != (other.tags, other.owner, other.acl):
         return False
     if one.revision == other.revision:
@@ -62,15 +69,16 @@ def is_same_object(one: Version, other: Version) -> bool:
         return False
     if _has_other_key(one.encryption, other.encryption):
         return False
-    # Different bytes can be made to have one MD5, and so one ETag.
+    # Equal ETags are not enough, because an MD5 collision can be crafted. So the checksums are compared too.
     pairs = [(one.checksums[name], other.checksums[name]) for name in one.checksums.keys() & other.checksums.keys()]
     return all(first == second for first, second in pairs if first.type == second.type)
 
 
 def _has_other_key(one: Encryption | None, other: Encryption | None) -> bool:
-    """Whether two versions need different keys. A copy onto itself can change the key and keep the ETag.
+    """Return whether two versions need different encryption keys. Copying an object onto itself can change the key and
+    keep the ETag.
 
-    `differences` decides about a plain version and one under a named key.
+    The case of an unencrypted version and a version under a named key is left to `differences`.
     """
     if one is None or other is None:
         either = one or other

@@ -1,4 +1,4 @@
-"""Keys and lookups of snapshots. Pure reads."""
+"""The row keys and lookups of bucket snapshots. Only reads rows."""
 
 from bisect import bisect_left
 
@@ -15,17 +15,17 @@ _decode_revision = msgspec.msgpack.Decoder(int).decode
 
 
 def snapshot_key(bucket: Bucket, revision: int) -> bytes:
-    """Key of a SNAPSHOT row."""
+    """Return the row key of the bucket snapshot with this revision."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.SNAPSHOT) + revision.to_bytes(REVISION_BYTES)
 
 
 def label_key(bucket: Bucket, label: str) -> bytes:
-    """Key of a LABEL row."""
+    """Return the key of the row that maps a snapshot's label to its revision."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.LABEL) + label.encode()
 
 
 def snapshot_at(rows: Reader, bucket: Bucket, revision: int) -> Snapshot | Failed:
-    """The snapshot with this revision. Refused: NoSuchSnapshot."""
+    """Return the snapshot with this revision, or the error NoSuchSnapshot if there is none."""
     row = rows.get(snapshot_key(bucket, revision)) if 0 < revision <= REVISION_MAX else None
     if row is None:
         return refused("NoSuchSnapshot", f"the bucket {bucket.name!r} has no snapshot of revision {revision}")
@@ -33,7 +33,7 @@ def snapshot_at(rows: Reader, bucket: Bucket, revision: int) -> Snapshot | Faile
 
 
 def labeled(rows: Reader, bucket: Bucket, label: str) -> Snapshot | Failed:
-    """The snapshot with this label. Refused: NoSuchSnapshot."""
+    """Return the snapshot with this label, or the error NoSuchSnapshot if there is none."""
     row = rows.get(label_key(bucket, label)) if LABEL.fullmatch(label) else None
     if row is None:
         return refused("NoSuchSnapshot", f"the bucket {bucket.name!r} has no snapshot {label[:100]!r}")
@@ -41,26 +41,34 @@ def labeled(rows: Reader, bucket: Bucket, label: str) -> Snapshot | Failed:
 
 
 def snapshots_of(rows: Reader, bucket: Bucket) -> list[Snapshot]:
-    """All snapshots of a bucket, the oldest first."""
+    """Return all snapshots of a bucket, oldest first."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.SNAPSHOT)
     return [_decode_snapshot(value) for _, value in rows.scan(start, successor(start))]
 
 
 def first_snapshot(rows: Reader, bucket: Bucket, revision: int) -> int:
-    """The revision of the oldest snapshot since a revision, which must be below that of the newest snapshot."""
+    """Return the revision of the oldest snapshot taken at or after `revision`.
+
+    `revision` must be older than the bucket's newest snapshot.
+    """
     row = rows.first(snapshot_key(bucket, revision), snapshot_key(bucket, bucket.snapshot + 1))
     assert row is not None, "a bucket names its newest snapshot"
     return int.from_bytes(row[0][-REVISION_BYTES:])
 
 
 def span_of(snapshots: list[int], revision: int, ended: int) -> tuple[int, int] | None:
-    """Of the ascending revisions of snapshots, the newest and the oldest from `revision` until before `ended`."""
+    """Return the newest and the oldest snapshot that contain a version which existed from `revision` until `ended`, or
+    None if no snapshot does.
+
+    `snapshots` has the revisions of all snapshots in ascending order.
+    """
     first, stop = bisect_left(snapshots, revision), bisect_left(snapshots, ended)
     return (snapshots[stop - 1], snapshots[first]) if first < stop else None
 
 
 def is_shown(rows: Reader, snapshots: list[int], row_key: bytes, ended: int) -> bool:
-    """Whether a snapshot shows the PAST row or FORMER row that the revision `ended` wrote."""
+    """Return whether any snapshot needs a preserved row (PAST or `FORMER`). `ended` is the revision that wrote the
+    row."""
     version_row = row_key if row_key[0] == Kind.PAST else row_key[:-REVISION_BYTES]
     span = span_of(snapshots, revision_of(version_row), ended)
     if span is None or row_key[0] == Kind.PAST:

@@ -1,7 +1,8 @@
-"""The timeline of a bucket: maps a point in time to a revision, and says what work is due. Pure reads.
+"""Reads the timeline of a bucket, which maps a point in time to a revision and determines when snapshot work is due.
 
-While the history is on, the first change of the bucket in each millisecond writes a TICK row. So the state at a time is
-the state at the revision in the first tick after that time, and readers of a point compare revisions only.
+While the history is on, the first change of the bucket in each millisecond writes a TICK row with the preceding
+revision. So the state at a given time is the state at the revision in the first TICK row after that time, and reads of
+a point in time only compare revisions.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -21,14 +22,15 @@ _DATE_MS_MAX = 253_402_300_799_999  # the end of the year 9999
 
 
 class Era(msgspec.Struct, frozen=True, array_like=True):
-    """A part of the history in which the date did not go back. It began at `since_ms`, after `revision`."""
+    """A period of a bucket's history during which the clock was not set back. It began at `since_ms`, after
+    `revision`."""
 
     revision: int
     since_ms: int
 
 
 class Scheduled(msgspec.Struct, frozen=True, array_like=True):
-    """A schedule, the date of its latest snapshot if it has taken one, and the date at which it was added."""
+    """A snapshot schedule with its state: when it last took a snapshot, if ever, and when it was added."""
 
     schedule: Schedule
     taken_ms: int | None = None
@@ -36,25 +38,30 @@ class Scheduled(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def next_ms(self) -> int:
-        """The date from which its next snapshot is due."""
+        """The time at which the schedule's next snapshot is due."""
         every_ms = self.schedule.every_ms
         return self.added_ms if self.taken_ms is None else (self.taken_ms // every_ms + 1) * every_ms
 
     def is_due(self, date_ms: int) -> bool:
-        """Whether a later period has begun, or the latest snapshot was taken by a clock that was far ahead."""
+        """Return whether the schedule should take a snapshot at `date_ms`.
+
+        That is the case if a new period has begun, or if the last snapshot was dated by a clock that was far ahead.
+        """
         if self.taken_ms is None or self.taken_ms > date_ms + TOLERANCE_MS:
             return True
         return date_ms >= self.next_ms
 
 
 class Timeline(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a bucket's history, schedules and trimming.
+    """The state of a bucket's history, snapshot schedules and trimming of preserved rows.
 
-    * `eras` is empty while the history is off. The history covers the rows that ended after the revision `floor`.
-    * `latest_ms` is the latest date in the last era.
-    * `sweep` has the rows that may have been uncovered: those that ended after one revision and up to the other.
-    * `pins` has the points that running jobs read. Their snapshots stay, and the history does not move past their
-      times.
+    * `eras` lists the periods in which the clock was not set back. It is empty while the history is off.
+    * The history preserves the versions that were overwritten or deleted after the revision `floor`.
+    * `latest_ms` is the latest time recorded in the last era.
+    * `sweep` is the range of revisions (after, through] that trimming still has to examine for rows that are no longer
+      needed.
+    * `pins` has the snapshots and times that running jobs read. These snapshots cannot be removed, and these times do
+      not expire from the history.
     """
 
     snapshots: int = 0
@@ -66,7 +73,7 @@ class Timeline(msgspec.Struct, frozen=True, array_like=True):
     pins: tuple[Point, ...] = ()
 
     def is_set_back(self, date_ms: int) -> bool:
-        """Whether the date has gone back so far that the history needs a new era."""
+        """Return whether the clock has been set back so far that the history must start a new era."""
         return bool(self.eras) and self.latest_ms > date_ms + TOLERANCE_MS
 
 
@@ -77,18 +84,19 @@ _decode_space = msgspec.msgpack.Decoder(Space).decode
 
 
 def timeline_key(bucket: Bucket) -> bytes:
-    """Key of a TIMELINE row."""
+    """Return the key of the row with a bucket's `Timeline`."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.TIMELINE)
 
 
 def timeline_of(rows: Reader, bucket: Bucket) -> Timeline:
-    """The timeline of a bucket, which is empty if it has no row."""
+    """Return the timeline of a bucket, or an empty timeline if the bucket has no such row."""
     row = rows.get(timeline_key(bucket))
     return Timeline() if row is None else decode_timeline(row)
 
 
 def tick_key(bucket: Bucket, era: Era, time_ms: int) -> bytes:
-    """Key of a TICK row. The order of these keys is the order of the revisions in their rows."""
+    """Return the key of a TICK row, which maps a time to a revision. These keys sort in the order of the revisions in
+    their rows."""
     return _ticks_key(bucket, era) + time_ms.to_bytes(_TIME_BYTES)
 
 
@@ -97,7 +105,10 @@ def _ticks_key(bucket: Bucket, era: Era) -> bytes:
 
 
 def stored_present(rows: Reader, space: int) -> tuple[State, int]:
-    """The state and the revision of a space, for queries. Commands must use their counters."""
+    """Return the stored cluster state and the newest revision of a space.
+
+    This is for queries. Commands must use their `Counters`, because the rows may lack unflushed changes.
+    """
     state, row = rows.get(STATE_KEY), rows.get(space_key(space))
     assert state is not None, "a store with buckets has a state"
     assert row is not None, "a bucket is in a space"
@@ -105,9 +116,12 @@ def stored_present(rows: Reader, space: int) -> tuple[State, int]:
 
 
 def revision_at(rows: Reader, bucket: Bucket, point: Point, present: tuple[State, int] | None = None) -> int | Failed:
-    """The revision whose state a point shows. A command passes the `present` state and revision from its counters.
+    """Return the revision of a bucket that a snapshot or a point in time refers to.
 
-    Refused: NoSuchSnapshot, OutsideHistory. Unavailable: TimeNotReached, until the log has an entry with a later date.
+    A command passes the cluster state and the newest revision from its counters as `present`.
+
+    Returns the error NoSuchSnapshot if the snapshot does not exist, and OutsideHistory if the history does not cover
+    the time. Returns the retryable error TimeNotReached until the log has an entry with a later date.
     """
     if not point.label and not point.revision:
         return _revision_at_time(rows, bucket, point.time_ms, *(present or stored_present(rows, bucket.space)))
@@ -132,7 +146,7 @@ def _revision_at_time(rows: Reader, bucket: Bucket, time_ms: int, state: State, 
 
 
 def oldest_time(bucket: Bucket, timeline: Timeline, state: State) -> int | None:
-    """The earliest time that the history shows, or None if it is off."""
+    """Return the earliest time that can be read from a bucket's history, or None if the history is off."""
     if not timeline.eras:
         return None
     pinned = (point.time_ms for point in timeline.pins if not point.revision)
@@ -140,8 +154,11 @@ def oldest_time(bucket: Bucket, timeline: Timeline, state: State) -> int | None:
 
 
 def located(rows: Reader, bucket: Bucket, timeline: Timeline, time_ms: int, revision: int) -> tuple[int, bool]:
-    """The revision at a time in the history, and whether that is certain. It is not if the next change of the bucket
-    got its date from a clock that was set back later. `revision` is the present one."""
+    """Return the revision of a bucket at a time in its history, and whether that result is certain.
+
+    The result is uncertain if the next change of the bucket was dated by a clock that was later set back. `revision` is
+    the newest revision.
+    """
     eras = timeline.eras
     place = sum(era.since_ms <= time_ms for era in eras) - 1
     tick = rows.first(tick_key(bucket, eras[place], time_ms + 1), successor(_ticks_key(bucket, eras[place])))
@@ -154,14 +171,14 @@ def located(rows: Reader, bucket: Bucket, timeline: Timeline, time_ms: int, revi
 
 
 def first_tick(rows: Reader, bucket: Bucket) -> tuple[bytes, int] | None:
-    """The key and the revision of a bucket's oldest TICK row."""
+    """Return the key and the revision of a bucket's oldest TICK row (which maps a time to a revision), or None."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.TICK)
     row = rows.first(start, successor(start))
     return None if row is None else (row[0], decode_tick(row[1]))
 
 
 def is_due(rows: Reader, bucket: Bucket, timeline: Timeline, state: State, revision: int) -> bool:
-    """Whether `TendSnapshots` has work in a bucket. `revision` is the present one."""
+    """Return whether the command `TendSnapshots` has work to do in a bucket. `revision` is the newest revision."""
     if timeline.sweep is not None or timeline.is_set_back(state.date_ms):
         return True
     if any(one.is_due(state.date_ms) for one in timeline.schedules):
@@ -173,10 +190,10 @@ def is_due(rows: Reader, bucket: Bucket, timeline: Timeline, state: State, revis
 
 
 def date_of(time_ms: int) -> datetime:
-    """A time as a date in UTC, at most in the year 9999."""
+    """Convert a time in milliseconds to a UTC datetime, capped at the end of the year 9999."""
     return _EPOCH + timedelta(milliseconds=min(time_ms, _DATE_MS_MAX))
 
 
 def date_text(time_ms: int) -> str:
-    """A time in ISO 8601."""
+    """Format a time in milliseconds as ISO 8601."""
     return date_of(time_ms).isoformat(timespec="milliseconds").replace("+00:00", "Z")

@@ -1,7 +1,8 @@
-"""Keys and lookups of ended versions, and of the previous attributes of a version. Pure reads.
+"""The row keys and lookups of preserved versions, and of the previous attributes of versions. Only reads rows.
 
-A version is in a VERSION row or in a PAST row, never in both. It existed at the revision R if its `revision` is at most
-R, and it is in a VERSION row or `ended` after R.
+A live version is in a VERSION row. After it has been overwritten or deleted, it may be preserved in a PAST row; it is
+never in both. A version existed at the revision R if its `revision` is at most R, and it is either live or `ended`
+after R.
 """
 
 import msgspec
@@ -15,7 +16,8 @@ REVISION_BYTES = 8
 
 
 class Former(msgspec.Struct, frozen=True, array_like=True):
-    """What a client can change in a version without making a new one."""
+    """The tags, ACL and lock that a version had before a change. A client can change these attributes without creating
+    a new version."""
 
     tags: dict[str, str]
     acl: Acl | None
@@ -23,7 +25,7 @@ class Former(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Heads(msgspec.Struct, frozen=True, array_like=True):
-    """The revisions of a key's current version and of its null version; 0 if it has no such version."""
+    """The revisions of a key's current version and of its null version. A value is 0 if the key has no such version."""
 
     current: int
     null: int
@@ -39,12 +41,17 @@ _PAST, _FORMER = prefix(Kind.PAST), prefix(Kind.FORMER)
 
 
 def is_covered(bucket: Bucket, revision: int) -> bool:
-    """Whether the version with this revision must be preserved if it ends now."""
+    """Return whether a snapshot or the history needs the version with this revision, so that it must be preserved if it
+    is removed now."""
     return revision < bucket.snapshot or bucket.history_ms > 0
 
 
 def stored_version(rows: Reader, row_key: bytes) -> tuple[bytes, bytes] | None:
-    """The VERSION row, or else the PAST row, whose key differs from `row_key` at most in its kind."""
+    """Return the key and the value of a version's row, whether the version is live (VERSION) or preserved (PAST), or
+    None.
+
+    The first byte of `row_key`, which is the row kind, is ignored.
+    """
     for key in (prefix(Kind.VERSION) + row_key[1:], preserved_key(row_key)):
         if (value := rows.get(key)) is not None:
             return key, value
@@ -52,33 +59,37 @@ def stored_version(rows: Reader, row_key: bytes) -> tuple[bytes, bytes] | None:
 
 
 def preserved_key(version_row: bytes) -> bytes:
-    """Key of the PAST row for the key of a VERSION row; likewise for a prefix of such keys."""
+    """Convert the row key of a live version (VERSION) to the key under which it is preserved (PAST). Also works for key
+    prefixes."""
     return _PAST + version_row[1:]
 
 
 def revision_of(version_row: bytes) -> int:
-    """The revision in the key of a VERSION row or a PAST row."""
+    """Return the revision that is encoded in the row key of a live or preserved version."""
     return REVISION_MAX - int.from_bytes(version_row[-REVISION_BYTES:])
 
 
 def ended_of(value: bytes) -> int:
-    """The revision at which the version in a PAST row ended."""
+    """Return the revision at which a preserved version was overwritten or deleted, given the value of its PAST row."""
     ended: int = _decode_revision(_decode_fields(value)[_ENDED])
     return ended
 
 
 def former_key(version_row: bytes, changed: int) -> bytes:
-    """Key of the FORMER row for the change of a version at the revision `changed`."""
+    """Return the key of the `FORMER` row that preserves a version's attributes from before the revision `changed`."""
     return _FORMER + version_row[1:] + changed.to_bytes(REVISION_BYTES)
 
 
 def first_former(rows: Reader, version_row: bytes, revision: int) -> tuple[bytes, bytes] | None:
-    """The FORMER row of the first change of a version after a revision."""
+    """Return the `FORMER` row that the first change of a version's attributes after `revision` has written, or None."""
     return rows.first(former_key(version_row, revision + 1), successor(_FORMER + version_row[1:]))
 
 
 def as_it_was(rows: Reader, version_row: bytes, version: Version, revision: int) -> Version:
-    """The version of a VERSION row or a PAST row, with the tags, ACL and lock that it had at a covered revision."""
+    """Return `version` with the tags, ACL and lock that it had at `revision`.
+
+    A snapshot or the history must cover that revision.
+    """
     row = first_former(rows, version_row, revision)
     if row is None:
         return version
@@ -87,34 +98,40 @@ def as_it_was(rows: Reader, version_row: bytes, version: Version, revision: int)
 
 
 def heads_row(versions: bytes) -> bytes:
-    """The key of the version 0 of a key. No version has that revision, and its FORMER rows have `Heads`."""
+    """Return the row key of an object's version 0, under which the object's `Heads` are preserved. No real version has
+    the revision 0."""
     return version_key(versions, 0)
 
 
 def heads_after(rows: Reader, versions: bytes, revision: int) -> Heads | None:
-    """The `Heads` that the first change of a key after a revision has preserved."""
+    """Return the current and the null version (`Heads`) that a key had at `revision`, if a later change has preserved
+    them. Otherwise return None."""
     row = first_former(rows, heads_row(versions), revision)
     return None if row is None else _decode_heads(row[1])
 
 
 def listing_key(bucket: Bucket, row_key: bytes, revision: int) -> bytes:
-    """Key of the ENDED row that lists a PAST row or a FORMER row, which this revision wrote."""
+    """Return the key of the ENDED row that indexes the preserved row `row_key` by the revision that wrote it."""
     has_heads = row_key[0] == Kind.FORMER and revision_of(row_key[:-REVISION_BYTES]) == 0
     return ended_key(bucket, revision) + (b"\x00" if has_heads else b"")
 
 
 def ended_key(bucket: Bucket, revision: int) -> bytes:
-    """The least key of the ENDED rows of a revision."""
+    """Return the lowest key of the ENDED rows of a revision, which index the rows that this revision preserved."""
     return bucket_key(bucket.space, bucket.bucket_id, Kind.ENDED) + revision.to_bytes(REVISION_BYTES)
 
 
 def preserved_usage_key(bucket: Bucket, *snapshots: int) -> bytes:
-    """Key of the KEPT row of a bucket, or of the one for the revisions of a newest and an oldest snapshot."""
+    """Return the key of the KEPT row with the total usage of a bucket's preserved versions.
+
+    If the revisions of a newest and an oldest snapshot are given, the row counts only the versions in exactly that
+    range of snapshots.
+    """
     revisions = b"".join(revision.to_bytes(REVISION_BYTES) for revision in snapshots)
     return bucket_key(bucket.space, bucket.bucket_id, Kind.KEPT) + revisions
 
 
 def preserved_usage(rows: Reader, key: bytes) -> Usage:
-    """The sums of the KEPT row with this key."""
+    """Return the usage total that is stored in the row `key`, or zero if there is no such row."""
     row = rows.get(key)
     return Usage() if row is None else decode_usage(row)

@@ -1,11 +1,12 @@
-"""A bucket as it was at a revision: merges its VERSION rows and its PAST rows. Pure reads.
+"""Reads a bucket as it was at a revision, by merging its live versions (VERSION rows) and its preserved versions (PAST
+rows).
 
-Both kinds have the same order, so the merge takes the lesser of two rows. One seek skips all versions of a key that are
-newer than the revision. A listing reads the versions that had ended by then one by one, unless versioning is off. A
-lookup skips them by the `Heads` that `metaraft.state.bucket_snapshots.preserving` writes, so it costs a few seeks for
-any key.
+Both kinds of rows have the same order, so the merge takes the lesser of two rows. One seek skips all versions of a key
+that are newer than the revision. A listing reads the versions that had ended by then one by one, unless versioning is
+off. A lookup skips these versions by using the `Heads` that `metaraft.state.bucket_snapshots.preserving` writes, so it
+costs a few seeks for any key.
 
-All row keys here are those of VERSION rows.
+All row keys in this module have the form of VERSION keys, even for PAST rows.
 """
 
 from functools import cached_property
@@ -49,8 +50,11 @@ _decode_revision = msgspec.msgpack.Decoder(int).decode
 
 
 class Step(NamedTuple):
-    """A row that the merge has read. `value` is None if the view does not show that version. The next version that the
-    view may show is not before `following`."""
+    """One row from the merge of live and preserved versions.
+
+    `value` is None if that version did not exist at the view's revision. `following` is the row key at which to
+    continue the merge.
+    """
 
     row_key: bytes
     value: bytes | None
@@ -58,7 +62,8 @@ class Step(NamedTuple):
 
 
 class _Cursor:
-    """The rows of one kind in a bucket. It keeps its last result, so a merge seeks only in the kind that has moved."""
+    """A cursor over a bucket's rows of one kind. It caches its last result, so a merge seeks only in the kind that it
+    has advanced."""
 
     def __init__(self, rows: Reader, base: bytes) -> None:
         self._rows = rows
@@ -75,8 +80,11 @@ class _Cursor:
 
 
 class View:
-    """The versions of a bucket at a covered revision, or at present if that is None. A view must not be used after a
-    write to the rows that it has read."""
+    """A read-only view of a bucket's versions at a past revision, or of its current state if `revision` is None.
+
+    A snapshot or the history must cover the revision. The view must not be used after a write to the rows that it has
+    read.
+    """
 
     def __init__(self, rows: Reader, bucket: Bucket, revision: int | None) -> None:
         self.rows = rows
@@ -87,7 +95,8 @@ class View:
         self._past = None if revision is None else _Cursor(rows, preserved_key(self.base))
 
     def step(self, start: bytes, stop: bytes) -> Step | None:
-        """The first row of [start, stop) in either kind. Costs at most two seeks."""
+        """Return the first live or preserved version in the key range [start, stop), or None. Costs at most two
+        seeks."""
         live = self._live.first(start)
         past = None if self._past is None else self._past.first(start)
         row = past if live is None or (past is not None and past[0] < live[0]) else live
@@ -100,29 +109,33 @@ class View:
         return Step(row_key, row[1] if row is live or ended_of(row[1]) > self.revision else None, following)
 
     def current(self, key: bytes) -> Row | None:
-        """The row of a key's newest version, which may be a delete marker."""
+        """Return the row of a key's newest version in this view, which may be a delete marker, or None."""
         versions = self._versions_of(key)
         stop = versions_stop(versions)
         step = self.step(version_key(versions, self.revision), stop)
         if step is not None and step.value is None:
             revision = self._current_revision(versions)
             step = self.step(version_key(versions, revision), stop) if 0 < revision <= self.revision else None
-        while step is not None:  # this repeats only if `trilith check` has erased a lost version
+        while step is not None:  # loops more than once only if `trilith check` has erased a lost version
             if step.value is not None:
                 return step.row_key, step.value
             step = self.step(step.following, stop)
         return None
 
     def _current_revision(self, versions: bytes) -> int:
-        """The revision of the current version of a key whose newest version had ended. If the key had no version, the
-        result is 0 or later than the view."""
+        """Return the revision of the key's current version in this view, for a key whose newest version had already
+        been deleted.
+
+        If the key had no version, the result is 0 or later than the view's revision.
+        """
         if (heads := heads_after(self.rows, versions, self.revision)) is not None:
             return heads.current
         live = self.rows.first(versions, versions_stop(versions))
         return 0 if live is None else revision_of(live[0])
 
     def named(self, key: bytes, which: Which) -> Row | None:
-        """The row of the version that `which` names. A null version cannot be named by its revision."""
+        """Return the row of the version that `which` specifies, or None. A null version cannot be specified by its
+        revision."""
         if which.revision is None:
             return self._null(key)
         for revision in candidates(self.rows, self._versions_of(key), which):
@@ -133,13 +146,14 @@ class View:
         return None
 
     def version(self, row: Row) -> Version:
-        """The version in a row, with the tags, ACL and lock that it had."""
+        """Decode the version in a row, with the tags, ACL and lock that it had at the view's revision."""
         version = _decode_version(row[1])
         return as_it_was(self.rows, row[0], version, self.revision) if self.has_former else version
 
     @cached_property
     def has_former(self) -> bool:
-        """Whether `version` may differ from what a row has."""
+        """Whether the bucket has preserved attributes, so that a version's tags, ACL or lock in this view may differ
+        from its row."""
         start = bucket_key(self.bucket.space, self.bucket.bucket_id, Kind.FORMER)
         return self._past is not None and self.rows.first(start, successor(start)) is not None
 
@@ -154,7 +168,10 @@ class View:
         return None if step is None or step.value is None else (row_key, step.value)
 
     def _null(self, key: bytes) -> Row | None:
-        """The row of the null version. It is the current version, or the `Heads` name it, or it has not ended."""
+        """Return the row of a key's null version in this view, or None.
+
+        The null version is either the current version, or is recorded in the preserved `Heads`, or is still live.
+        """
         current = self.current(key)
         if current is None or _decode_version(current[1]).null:
             return current
@@ -168,9 +185,12 @@ class View:
 
 
 def view_of_alias(rows: Reader, space: int, name: str, present: tuple[State, int] | None = None) -> View | Failed:
-    """The view that a name stands for, if no bucket has it. `present` is as in `revision_at`. Refused: NoSuchBucket.
+    """Return the view of the snapshot or point in time that the bucket alias `name` refers to.
 
-    Callers without any right get that refusal too, so its message says nothing about the bucket.
+    Call this only if no bucket has that name. A command passes the cluster state and the newest revision as `present`.
+
+    Returns the error NoSuchBucket if the alias is not valid. Callers without any permission get that error too, so its
+    message reveals nothing about the bucket.
     """
     parsed = parse_alias(name)
     row = None if parsed is None else rows.get(bucket_key(space, parsed[0]))

@@ -38,7 +38,7 @@ def test_each_row_that_is_missing_is_found() -> None:
             found = list(wrong_access_rows(metadata.rows))
             assert found, key
             if key[0] in DERIVED:
-                assert found == [f"the row {Kind(key[0]).name} {key[1:].hex()} is missing"]
+                assert found == [f"the IAM metadata row {Kind(key[0]).name} {key[1:].hex()} is missing"]
             metadata.rows.insert(key, value)
     assert kinds == DERIVED | PRIMARY
     assert list(wrong_access_rows(metadata.rows)) == []
@@ -51,7 +51,9 @@ def test_each_row_that_belongs_to_nothing_is_found() -> None:
             other = key[:2] + b"?" + key[2:]
             metadata.rows.insert(other, value)
             (found,) = wrong_access_rows(metadata.rows)
-            assert found == f"the row {Kind(key[0]).name} {other[1:].hex()} belongs to nothing"
+            assert (
+                found == f"the IAM metadata row {Kind(key[0]).name} {other[1:].hex()} is orphaned: nothing refers to it"
+            )
             metadata.rows.delete(other)
 
 
@@ -60,5 +62,7 @@ def test_a_wrong_name_is_found() -> None:
     for key, value in metadata.rows.items():
         if key[0] in (Kind.USER_ID, Kind.USER_EMAIL, Kind.ENTITY_NAME, Kind.ACCOUNT):
             metadata.rows.put(key, value + b"?")
-            assert list(wrong_access_rows(metadata.rows)) == [f"the row {Kind(key[0]).name} {key[1:].hex()} is wrong"]
+            assert list(wrong_access_rows(metadata.rows)) == [
+                f"the IAM metadata row {Kind(key[0]).name} {key[1:].hex()} has the wrong value"
+            ]
             metadata.rows.put(key, value)

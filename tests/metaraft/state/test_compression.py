@@ -48,7 +48,7 @@ def test_a_draft_takes_only_compressed_chunks_that_continue_at_its_offset():
     assert (queued(metadata), metadata.ask(GetBucket("b")).saved_bytes) == ([], 980)
     metadata.rows.delete(saving_key(1))
     assert compare(metadata.rows).savings == [
-        "the count of the bytes that compression saves in all buckets is off by -980"
+        "the counter of the bytes saved by compression in all buckets is off by -980"
     ]
 
 

@@ -270,7 +270,7 @@ def test_a_restored_subscription_has_its_backlog_and_a_gap(meta):
     assert (state(meta).lag, state(meta).subscription.gap) == (2, Gap("restored", meta.now_ms, meta.now_ms))
 
 
-@pytest.mark.parametrize(("lost", "fault"), [(1, "lacks a change before"), (2, "lacks its newest change")])
+@pytest.mark.parametrize(("lost", "fault"), [(1, "is missing a change before"), (2, "is missing its newest change")])
 def test_the_check_of_a_snapshot_finds_a_lost_change(lost, fault):
     meta = Metadata()
     meta.do(CreateBucket("b", "o", Replicated(3)))

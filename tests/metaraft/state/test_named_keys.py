@@ -175,4 +175,6 @@ def test_a_wrong_count_is_found() -> None:
     meta = with_key()
     meta.do(put_under("x", wrapped()))
     meta.rows.put(key_use_key("k", ID, 1), encode_row(KeyUse(ID, 1, versions=2)))
-    assert compare_key_uses(meta.rows, DEFAULT_SPACE).wrong == ["version 1 of the key k counts 2 versions, not 1"]
+    assert compare_key_uses(meta.rows, DEFAULT_SPACE).wrong == [
+        "version 1 of the encryption key k has a wrong use count for 'versions': 2 recorded, 1 found"
+    ]

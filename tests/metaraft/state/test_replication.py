@@ -199,8 +199,10 @@ def test_the_check_finds_rows_that_are_missing_from_a_backlog():
     meta.rows.delete(waiting_key(DEFAULT_SPACE, meta.link.link_id, "a", first.revision))
     meta.rows.delete(date_key(DEFAULT_SPACE, meta.link.link_id, second))
     counters, stray = wrong_backlogs(meta.rows, DEFAULT_SPACE)
-    assert counters.endswith("has 1 versions, 4 bytes and 0 failures, but counts 2, 8 and 0")
-    assert stray.endswith("has 1 rows without a version or a date")
+    assert counters.endswith(
+        "has 1 versions, 4 bytes and 0 failures, but its counters show 2 versions, 8 bytes and 0 failures"
+    )
+    assert stray.endswith("has 1 entries that refer to a missing version or are missing from its date index")
 
 
 @pytest.mark.sample(every=5)

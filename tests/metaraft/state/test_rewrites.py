@@ -243,7 +243,9 @@ def test_failures_are_counted_until_their_versions_leave_the_queue(metadata):
     found = metadata.ask(GetBucket("b"))
     assert found.rewriting == RewriteProgress(1, MIB, done=1, done_bytes=MIB)
     metadata.rows.put(progress_key(found.bucket), encode_row(replace(found.rewriting, left=3)))
-    assert compare(metadata.rows).rewrites == ["the sum `left` over the rewrites of bucket 1 is off by +2"]
+    assert compare(metadata.rows).rewrites == [
+        "the rewrite progress counter `left` of the bucket with id 1 is off by +2"
+    ]
 
 
 @pytest.mark.slow

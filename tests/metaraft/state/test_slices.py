@@ -174,6 +174,8 @@ def test_the_check_finds_overlapping_shares_and_a_restore_drops_all():
     assert compare(m.rows).slices == []
     held = HeldShare("a", Share(1, 3), m.now_ms), HeldShare("b", Share(2, 6), m.now_ms)
     m.rows.put(SHARES_KEY, encode_row(Shares(held)))
-    assert compare(m.rows).slices == ["a and b have a slice or an epoch in common"]
+    assert compare(m.rows).slices == [
+        "the stewards a and b have overlapping work assignments, or the same fencing epoch"
+    ]
     reset(m.rows)
     assert m.ask(ListShares()).shares == {}
