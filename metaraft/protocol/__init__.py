@@ -1,1 +1,1 @@
-"""All that other packages may import: model, commands, queries, client."""
+"""The interface of the metadata service that other packages may import: data model, commands, queries and client."""

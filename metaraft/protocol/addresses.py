@@ -1,6 +1,8 @@
-"""The members and their addresses. They come from the configuration, unless the log has changed them since.
+"""The names and addresses of the metadata members. They come from the configuration, unless a later membership change
+in the Raft log overrides them.
 
-A member that is added after the creation of the cluster is called `meta-SLOT`, so its name alone tells its slot.
+A member that is added after the creation of the cluster is called `meta-SLOT`, so its slot can be derived from its
+name.
 """
 
 import os
@@ -18,26 +20,28 @@ from cluster.local.hosts import LISTEN_FILE, is_this_host, moved_to
 from metaraft.raft.membership import NO_MEMBERS, Membership
 
 MEMBERS_FILE = "members.json"
-"""File in the cluster folder with the newest membership that a client of this host has seen. With it the clients find
-the members even when all those in `cluster.toml` are gone."""
+"""The file in the cluster folder that caches the newest membership that a client on this host has seen. It lets clients
+find the members even when all members listed in `cluster.toml` are gone."""
 
 _ADDED_NAME = re.compile(r"meta-([1-9][0-9]{0,2})")
 
 
 def added_member(slot: int, listen: str) -> MemberConfig:
-    """The section of a member that is added in this slot."""
+    """Return the configuration section for a member that is added to a running cluster in this slot."""
     name = f"meta-{slot}"
     return MemberConfig(name=name, slot=slot, incarnation="", listen=listen, directory=name)
 
 
 def added_slot(name: str) -> int | None:
-    """The slot that an added member with this name has; None if no added member can have the name."""
+    """Return the slot number in the name of an added member (`meta-SLOT`), or None if the name does not have that
+    form."""
     found = _ADDED_NAME.fullmatch(name)
     return None if found is None else int(found[1])
 
 
 def with_members(config: Config, membership: Membership) -> Config:
-    """The configuration without the members that were removed, and with those that were added."""
+    """Return the configuration with its list of members updated to match `membership`: removed members are dropped, and
+    added members are included."""
     members = {member.slot: member for member in config.member if member.slot not in membership.removed}
     for slot, assignment in membership.assignments.items():
         if slot not in members and assignment.address:
@@ -49,7 +53,8 @@ def with_members(config: Config, membership: Membership) -> Config:
 
 
 def remembered(config: Config) -> Membership:
-    """The membership in `MEMBERS_FILE`; `NO_MEMBERS` if the file has none of this cluster. Blocking."""
+    """Read the cached membership from `MEMBERS_FILE`. Returns `NO_MEMBERS` if the file has no membership for this
+    cluster. Blocks; call it in a thread."""
     try:
         data = Path(config.base, MEMBERS_FILE).read_bytes()
         return msgspec.json.decode(data, type=dict[str, Membership]).get(config.cluster_id, NO_MEMBERS)
@@ -58,12 +63,16 @@ def remembered(config: Config) -> Membership:
 
 
 def remember(config: Config, membership: Membership) -> None:
-    """Write a committed membership to `MEMBERS_FILE`, unless that has a newer one. Blocking. Raises OSError."""
+    """Write a committed membership to `MEMBERS_FILE`, unless the file already has a newer membership.
+
+    Blocks; call it in a thread. Raises OSError if the file cannot be written, or if another client is writing it.
+    """
     if not config.base:
         return
     folder = os.open(config.base, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)  # all clients of the host learn of a change at about once
+        # All clients on the host try to write at about the same time.
+        fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
         if membership.index > remembered(config).index:
             write_file(Path(config.base, MEMBERS_FILE), msgspec.json.encode({config.cluster_id: membership}), 0o644)
     finally:
@@ -71,7 +80,7 @@ def remember(config: Config, membership: Membership) -> None:
 
 
 def dial_address(config: Config, member: MemberConfig, membership: Membership) -> Address:
-    """The address to connect to a member at."""
+    """Return the address at which to connect to a member."""
     assignment = membership.assignments.get(member.slot)
     return address(
         assignment.address if assignment and assignment.address else member.dial or member.listen, config.base
@@ -79,28 +88,36 @@ def dial_address(config: Config, member: MemberConfig, membership: Membership) -
 
 
 def local_slots(config: Config, membership: Membership) -> set[int]:
-    """The slots whose members have an address of this host. Blocking."""
+    """Return the slots of the members whose address belongs to this host. Blocks; call it in a thread."""
     dials = {one.slot: dial_address(config, one, membership) for one in with_members(config, membership).member}
     return {slot for slot, dial in dials.items() if not isinstance(dial, TcpAddress) or is_this_host(dial.host)}
 
 
 def listen_address(config: Config, member: MemberConfig) -> Address:
-    """The address that a member listens at. An address in the member's folder takes precedence over the configured
-    one."""
+    """Return the address that a member listens on. An address stored in the member's folder takes precedence over the
+    configured address."""
     return address(moved_to(config, member) or member.listen, config.base)
 
 
 def write_listen(folder: Path, listen: str) -> None:
-    """Set the listen address of the member in a folder. Blocking; fsynced on return. Raises OSError."""
+    """Store a member's listen address in its folder, and fsync it.
+
+    Blocks; call it in a thread. Raises OSError if the file cannot be written.
+    """
     write_file(folder / LISTEN_FILE, f"{listen}\n".encode())
 
 
 def new_address(config: Config, text: str) -> Address:
-    """Parse the new address of a member. Raises Refused (BadAddress, UnixOnly)."""
+    """Parse and validate the new address of a member.
+
+    Raises Refused: BadAddress if the address is malformed or has port 0, and UnixOnly for a TCP address in a cluster
+    that has no TLS keys.
+    """
     new = address(text, config.base)
     if not isinstance(new, TcpAddress):
         return new
-    has_keys = (config.path(config.identity.tls) / "ca.pem").exists()  # a running cluster can be opened to other hosts
+    # TLS keys may have been added since the cluster was created.
+    has_keys = (config.path(config.identity.tls) / "ca.pem").exists()
     if not speaks_tcp(config) and not has_keys:
         raise Refused(
             "UnixOnly",
@@ -108,5 +125,5 @@ def new_address(config: Config, text: str) -> Address:
             "`trilith init --transport tcp` creates a cluster that uses TCP",
         )
     if new.port == 0:
-        raise Refused("BadAddress", f"members cannot connect to {text}: name the port, from 1 to 65535")
+        raise Refused("BadAddress", f"members cannot connect to {text}: specify a port from 1 to 65535")
     return new

@@ -27,32 +27,34 @@ class PeerAuthorizer:
         self._chunk_daemons = ChunkDaemons(config)
 
     def member(self, peer: Peer) -> int | None:
-        """The slot of a member, also of one that was added after the configuration was read; None for other peers."""
+        """Return the peer's slot if the peer is a member, or None otherwise. Also recognizes members that were added
+        after the configuration was read."""
         if peer.name in self._slots or peer.role != MEMBER:
             return self._slots.get(peer.name)
         slot = added_slot(peer.name)
         return None if slot in self._slots.values() else slot
 
     def slot(self, request: Request) -> int:
-        """The slot of the member that sent the request. Raises Refused (NotAMember)."""
+        """Return the slot of the member that sent the request. Raises Refused (NotAMember) if the sender is not a
+        member."""
         slot = self.member(request.peer)
         if slot is None:
-            raise Refused("NotAMember", f"{request.peer.name} is no member")
+            raise Refused("NotAMember", f"{request.peer.name} is not a metadata member of this cluster")
         return slot
 
     def operates(self, peer: Peer) -> bool:
-        """Whether the peer may call operator methods."""
+        """Return whether the peer may call operator methods, such as changing members or copying the database."""
         if isinstance(peer.address, UnixAddress) and peer.name == OPERATOR_NAME:
             return True
         return self.member(peer) is not None or peer.role == STEWARD
 
     def refuse_chunk_daemons(self, request: Request) -> None:
-        """Raises Refused (NotAClient) for a chunk daemon."""
+        """Check that the sender is not a chunk daemon. Raises Refused (NotAClient) otherwise."""
         if request.peer in self._chunk_daemons:
             raise Refused("NotAClient", f"{request.peer.name} is a chunk daemon, and may not use the metadata")
 
     def refuse_but_operators(self, request: Request) -> None:
-        """Raises Refused (NotAnOperator) for a peer that may not call operator methods."""
+        """Check that the sender may call operator methods. Raises Refused (NotAnOperator) otherwise."""
         if self.operates(request.peer):
             return
         raise Refused(

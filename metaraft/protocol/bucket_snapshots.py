@@ -1,11 +1,13 @@
-"""The values of bucket snapshots and of the history: points, snapshots, schedules and aliases. Pure.
+"""Data types for bucket snapshots and bucket history: points, snapshots, schedules and aliases. Does no I/O.
 
-Times are dates in milliseconds since the epoch. An alias is the name under which a point is a read-only bucket.
+A point is a past state of a bucket. An alias is a bucket name under which clients can read that state. Times are
+milliseconds since the Unix epoch.
 
-An alias has the bucket's id, and a snapshot's revision or a time. Ids and revisions are never reused, so an alias never
-names anything else. S3 reserves the suffix for the aliases of access points, so no new bucket can have such a name.
+An alias contains the bucket's id, and either a snapshot's revision or a time. Ids and revisions are never reused, so an
+alias always refers to the same state. S3 reserves the suffix for the aliases of access points, so no new bucket can
+have such a name.
 
-Queries that read objects, and the sources of copies, take an alias in place of a bucket's name.
+Queries that read objects, and the sources of copies, accept an alias instead of a bucket name.
 """
 
 import re
@@ -15,24 +17,25 @@ import msgspec
 from metaraft.protocol.model import Bucket, Usage
 
 SNAPSHOTS_MAX = 1000
-"""Snapshots of one bucket, with those that its schedules may keep. One query lists them all."""
+"""The maximum number of snapshots of one bucket, including the snapshots that its schedules may keep. A single query
+must be able to list them all."""
 
 SCHEDULES_MAX = 8
-"""Schedules of one bucket."""
+"""The maximum number of snapshot schedules of one bucket."""
 
 HISTORY_MS_MAX = 3650 * 86_400_000
-"""The longest history, and the longest period of a schedule: ten years."""
+"""The maximum length of a bucket's history, and the maximum period of a snapshot schedule: ten years."""
 
 LABEL = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-"""A label has no colon, so no time of day is a label."""
+"""The syntax of a snapshot label. It excludes colons, so a time of day cannot be mistaken for a label."""
 
 SCHEDULED = "auto-"
-"""The labels of the snapshots that schedules and inventories take start with this, and no others do."""
+"""The label prefix that is reserved for snapshots created by schedules and inventory reports."""
 
 
 class Point(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A place in a bucket's snapshots or history: a snapshot by its `label` or its `revision`, or else a time in the
-    history. The state at a time includes the changes of that millisecond."""
+    """Identifies a past state of a bucket: a snapshot by its `label` or `revision`, or otherwise a time in the bucket's
+    history. The state at a time includes the changes made in that millisecond."""
 
     revision: int = 0
     label: str = ""
@@ -40,8 +43,8 @@ class Point(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """A named revision of a bucket. `usage` is what the bucket had then. `every_ms` is the period of the schedule that
-    took it, or 0."""
+    """A named revision of a bucket. `usage` is the bucket's usage at that revision. `every_ms` is the period of the
+    schedule that created the snapshot, or 0 if no schedule did."""
 
     label: str
     revision: int
@@ -51,7 +54,8 @@ class Snapshot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Schedule(msgspec.Struct, frozen=True, array_like=True):
-    """Takes one snapshot in each period of `every_ms` since the epoch, and removes all but its newest `keep`."""
+    """A snapshot schedule. It creates one snapshot in each period of `every_ms`, counted from the Unix epoch, and keeps
+    only its newest `keep` snapshots."""
 
     every_ms: int
     keep: int
@@ -65,8 +69,8 @@ _RESERVED_START = re.compile(r"(?=(sthree|amzn-s3-demo)(-|$))")
 
 
 def alias_of(bucket: Bucket, point: Point) -> str:
-    """The alias of a point that has a revision or a time: `photos-b7-r1042-s3alias`. It has no dots, so that a wildcard
-    certificate covers it in a host name."""
+    """Return the read-only bucket name for a past state, such as `photos-b7-r1042-s3alias`. `point` must have a
+    revision or a time. The name has no dots, so that a wildcard certificate covers it in a host name."""
     assert not point.label, "a label may name another snapshot later"
     place = f"r{point.revision}" if point.revision else f"t{point.time_ms}"
     tail = f"-b{bucket.bucket_id}-{place}{SUFFIX}"
@@ -77,8 +81,8 @@ def alias_of(bucket: Bucket, point: Point) -> str:
 
 
 def parse_alias(name: str) -> tuple[int, Point] | None:
-    """The bucket id and the point in a name that has the form of an alias, or else None. The name is an alias only if
-    `alias_of` returns it for that bucket."""
+    """Return the bucket id and the point that an alias encodes, or None if `name` does not have the form of an alias.
+    The name is a valid alias only if `alias_of` returns the same name for that bucket."""
     match = _ALIAS.fullmatch(name) if len(name) <= _CHARACTERS_MAX and name.endswith(SUFFIX) else None
     if match is None:
         return None

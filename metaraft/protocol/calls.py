@@ -1,4 +1,5 @@
-"""Calls to the metadata outside a request: with a timeout, page by page, and with a default for an older leader."""
+"""Helpers for metadata calls that are not part of a client request. They add a timeout, pagination, and a fallback for
+leaders that run an older release."""
 
 import math
 from collections.abc import AsyncIterator, Callable
@@ -21,8 +22,8 @@ type Around = Callable[[], AbstractAsyncContextManager[None]]
 
 
 class MetaCalls[M: Metadata = Metadata]:
-    """A client whose calls each have `timings.metadata_deadline_s`, or share the deadline `until`. Every method raises
-    the errors of the client."""
+    """Wraps a metadata client and supplies the deadlines. Each call has the timeout `timings.metadata_deadline_s`, or
+    all calls share the deadline `until`. Errors of the client are passed on."""
 
     def __init__(self, client: M, timings: Timings | None = None, *, until: float = math.inf) -> None:
         assert timings is not None or until < math.inf
@@ -31,7 +32,7 @@ class MetaCalls[M: Metadata = Metadata]:
         self._until = until
 
     def deadline(self) -> float:
-        """The deadline of a call that begins now."""
+        """Return the deadline for a call that starts now."""
         return min(self._until, trio.current_time() + self._timeout_s)
 
     async def commit[R](self, command: Command[R]) -> R:
@@ -41,17 +42,20 @@ class MetaCalls[M: Metadata = Metadata]:
         return await self.client.read(query, deadline=self.deadline())
 
     async def read_or[A, D](self, query: Query[A], default: D) -> A | D:
-        """The result, or `default` if the leader runs a release that lacks the query."""
+        """Return the result of the query, or `default` if the leader runs an older release that does not support the
+        query."""
         with suppress_refused("BadQuery"):
             return await self.read(query)
         return default
 
     def pages[A](self, query: Query[A], around: Around = nullcontext) -> AsyncIterator[A]:
-        """The pages from that of `query` on. Each read runs inside `around()`, which may throttle it."""
+        """Iterate over the result pages of a query. Each read runs inside the context manager `around()`, which may
+        throttle it."""
         return _Pages(self, query, around)
 
     async def all_pages[A](self, query: Query[A]) -> list[A]:
-        """All pages, or none if the leader runs a release that lacks the query."""
+        """Return all result pages of a query, or an empty list if the leader runs an older release that does not
+        support the query."""
         if (first := await self.read_or(query, None)) is None:
             return []
         return [first] + [page async for page in _Pages(self, _next_query(query, first), nullcontext)]
@@ -59,7 +63,8 @@ class MetaCalls[M: Metadata = Metadata]:
 
 @dataclass(slots=True)
 class _Pages[A](AsyncIterator[A]):
-    """Unlike an async generator, this iterator need not be closed when a loop ends early."""
+    """An iterator over the result pages of a query. Unlike an async generator, it need not be closed when a loop exits
+    early."""
 
     calls: MetaCalls
     query: Query[A] | None

@@ -1,7 +1,9 @@
-"""One channel to each member, for a client or another member. Channels come and go with the slots.
+"""Maintains one RPC channel to each member, for a client or for another member. Channels are opened and closed as
+members are added and removed.
 
-While this host changes its address, the log may have only addresses that are gone. A member that does not respond is
-then also looked for at its port of this host and of the given peers. Its certificate tells whether it was found.
+While this host changes its address, the addresses in the Raft log may all be obsolete. If a member does not respond
+during that time, its port is also tried on this host and on the peers that were specified for the change. The member's
+certificate confirms its identity.
 """
 
 from collections.abc import Awaitable, Callable
@@ -20,9 +22,10 @@ from metaraft.protocol.messages import SERVICE
 
 
 class MemberChannels:
-    """The channels by slot, maintained by `run`.
+    """The RPC channels to the members, by slot. `run` keeps them connected.
 
-    `on_change` gets the slot and whether it is connected. `beside` runs for each slot as long as its channel exists.
+    `on_change` is called with the slot and the new connection state. `beside` is a task that runs for each slot as long
+    as its channel exists.
     """
 
     def __init__(
@@ -37,16 +40,16 @@ class MemberChannels:
         self._me = me
         self._on_change = on_change
         self._beside = beside
-        self._given: dict[str, Address] = {}  # by name
+        self._given: dict[str, Address] = {}  # configured addresses, by member name
         self._hosts = {change.address, *change.peers} - {""} if (change := pending_change(config)) else set()
         self._scopes: dict[int, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
 
     def connect(self, slot: int, name: str, dial: Address) -> None:
-        """Keep a connection to the member in a slot, at this address from now on."""
+        """Open and maintain a channel to the member in `slot`, or switch its existing channel to the address `dial`."""
         before, self._given[name] = self._given.get(name), dial
         if slot in self.by_slot:
-            if dial != before:  # otherwise the member stays where it was found
+            if dial != before:  # otherwise keep any address that `_search` has found
                 self.by_slot[slot].redial(dial)
             return
         limits, timings = self._config.limits, self._config.timings
@@ -54,7 +57,7 @@ class MemberChannels:
         self._start(slot)
 
     def close(self, slot: int) -> None:
-        """Close the channel of a slot, if it has one. The calls on the channel fail."""
+        """Close the channel of a slot, if it has one. Pending calls on the channel fail."""
         self.by_slot.pop(slot, None)
         if (scope := self._scopes.pop(slot, None)) is not None:
             scope.cancel()
@@ -85,7 +88,8 @@ class MemberChannels:
                     nursery.start_soon(self._beside, slot, channel)
 
     async def _search(self, channel: Channel, host: str) -> None:
-        """Whenever a channel is down, look for its member at a host; without one, at the given address."""
+        """While the channel is down, try to reach its member on `host`, and redirect the channel on success. An empty
+        `host` means the member's configured address."""
         timings = self._config.timings
         while True:
             if not channel.connected and isinstance(given := self._given[channel.peer], TcpAddress):

@@ -1,4 +1,4 @@
-"""The results of `metaraft.check`: where the rows of the metadata disagree."""
+"""The results of `metaraft.check`, which finds inconsistencies between the rows of the metadata."""
 
 import msgspec
 
@@ -6,8 +6,11 @@ from metaraft.protocol.model import Scheme, Usage
 
 
 class Keyless(msgspec.Struct, frozen=True):
-    """An upload (id in hex), or else a version, that needs the key `named_key`. `revision` is None for a null
-    version. An `ended` version exists only as a preserved version."""
+    """An upload or object version that needs the missing encryption key `named_key`.
+
+    `upload_id` is in hex, and is empty for a version. `revision` is None for a null version. `ended` means that the
+    version exists only in snapshots or in the bucket's history.
+    """
 
     bucket: str
     key: str
@@ -19,7 +22,8 @@ class Keyless(msgspec.Struct, frozen=True):
 
 
 class KeyFindings(msgspec.Struct):
-    """`wrong` describes wrong use counts. `keyless` lists the first of `keyless_count` versions and uploads."""
+    """The problems found with named encryption keys. `wrong` describes incorrect use counts. `keyless_count` versions
+    and uploads need a missing key, and `keyless` lists the first few."""
 
     wrong: list[str] = []
     keyless_count: int = 0
@@ -27,7 +31,8 @@ class KeyFindings(msgspec.Struct):
 
 
 class ChunkCount(msgspec.Struct, frozen=True):
-    """A chunk (id in hex) with `found` references, while its row counts `stored`. `stored` is None without a row."""
+    """A chunk whose stored reference count is wrong. `found` is the actual number of references, and `stored` is the
+    count in the chunk's row, or None if the row is missing. `chunk_id` is in hex."""
 
     scheme: Scheme
     chunk_id: str
@@ -46,13 +51,25 @@ class UsageCount(msgspec.Struct, frozen=True):
 
 
 class WrongCounters(msgspec.Struct):
-    """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
-    first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
-    wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
-    of storage classes, `past` wrong rows of snapshots and histories, and `lifecycle` buckets whose rows of lifecycle
-    rules are missing or left over. `backups` describes wrong records of backups, and `savings` wrong counts of what
-    compression saves. `slices` describes overlapping shares of stewards, and `inventory` wrong rows of inventories.
-    `version_ids` describes wrong rows of given ids."""
+    """The inconsistencies that a check of the metadata has found.
+
+    `wrong_chunks` is the number of chunks with a wrong reference count, and `chunks` lists the first few. Each list of
+    strings describes the errors in one area:
+
+    * `access`: access control rows.
+    * `quotas`: quotas.
+    * `lifecycle`: buckets whose lifecycle rule rows are missing or left over.
+    * `rewrites`: rewrite rows.
+    * `feeds`: change feed rows.
+    * `replication`: replication backlogs.
+    * `classes`: storage class counters.
+    * `past`: snapshot and history rows.
+    * `backups`: backup records.
+    * `savings`: counters of the bytes that compression saves.
+    * `slices`: overlapping shares of stewards.
+    * `inventory`: inventory rows.
+    * `version_ids`: rows of version ids that clients have supplied.
+    """
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []

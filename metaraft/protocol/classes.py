@@ -1,9 +1,11 @@
-"""Storage classes: their names, which disks take the chunks of a scheme, and whether those disks are enough. Pure.
+"""Storage classes: their names, which disks store the chunks of a scheme, and whether there are enough of those disks.
+Does no I/O.
 
 Rules:
-* A pool has the disks of one storage class. Pool 0 has all other disks, and serves every class without disks.
-* A pool decides only where chunks belong. A replica on a disk of another pool counts until it has moved.
-* Durability is judged by the zones of the whole cluster, so a class promises no less than STANDARD does.
+
+* A pool is the set of disks of one storage class. Pool 0 has all other disks, and serves every class that has no disks.
+* A pool only determines where chunks belong. A replica on a disk of another pool still counts until it has been moved.
+* Durability is evaluated against the zones of the entire cluster, so every class has the same guarantee as STANDARD.
 """
 
 from collections.abc import Collection, Iterable
@@ -25,27 +27,29 @@ CLASS_NAMES = (
     "REDUCED_REDUNDANCY",
     "EXPRESS_ONEZONE",
 )
-"""S3's names. The position of a name is the number of its pool, which is stored: new names go to the end."""
+"""The names of S3's storage classes. The index of a name is its pool number, which is stored in rows, so new names must
+be appended."""
 
 
 def class_name(stored: Version | Upload) -> str:
-    """The name of the class of a version or an upload."""
+    """Return the storage class name of a version or an upload."""
     return STANDARD if stored.storage_class is None else stored.storage_class.name
 
 
 def pool_disks(disks: Collection[Disk], pool: int) -> list[Disk]:
-    """The disks in use on which the chunks of a pool belong."""
+    """Return the disks on which the chunks of a pool belong, excluding disks that are not in use."""
     members = Zones.of(disks).pool(pool)
     return [disk for disk in disks if disk.disk_id in members]
 
 
 def taking_disks(disks: Collection[Disk], pool: int) -> list[Disk]:
-    """The disks of a pool that get new chunks while they are up."""
+    """Return the disks of a pool that accept new chunks while they are up: the active disks with a positive weight."""
     return [disk for disk in pool_disks(disks, pool) if disk.state == "active" and disk.weight > 0]
 
 
 def shortage(scheme: Scheme, disks: Collection[Disk]) -> str | None:
-    """Why its pool among all these disks cannot keep a scheme whole, and writable while a zone is down; or None."""
+    """Check that the scheme's pool has enough disks and zones to store the scheme in full, and to accept writes while
+    one zone is down. Returns a description of what is lacking, or None."""
     zones, taking = Zones.of(disks), taking_disks(disks, scheme.pool)
     spread = Zones.of(taking).count
     zones_min = ZONES_MIN if zones.count >= ZONES_MIN and scheme.disks > 1 else 1
@@ -63,7 +67,8 @@ def shortage(scheme: Scheme, disks: Collection[Disk]) -> str | None:
 
 
 def new_shortage(schemes: Iterable[Scheme], before: Collection[Disk], after: Collection[Disk]) -> str | None:
-    """The first shortage that a change of the disks would cause or worsen; or None."""
+    """Describe the first shortage of disks or zones that changing the disks from `before` to `after` would cause or
+    worsen for one of the schemes. Returns None if there is none."""
     for scheme in schemes:
         old, new = ({disk.disk_id for disk in taking_disks(disks, scheme.pool)} for disks in (before, after))
         if (reason := shortage(scheme, after)) and (old - new or not shortage(scheme, before)):

@@ -45,21 +45,23 @@ from metaraft.protocol.shared_reads import SharedReads
 from metaraft.raft.membership import Membership
 
 MEMBERSHIP_POLL_S = 1.0
-"""How often the membership is fetched."""
+"""The interval at which the client fetches the current membership from a member."""
 
 STATUS_TIMEOUT_S = 1.0
-"""Shortest timeout of a status call. A cluster with a longer election timeout waits as long as that."""
+"""The minimum timeout of a status call. If the cluster's election timeout is longer, the client uses that value
+instead."""
 
 LEADER_SILENT_S = 0.25
-"""A leader with pending calls may be down if it has sent nothing for this long. The client then asks the other members
-which leader they follow (shorter than the shortest election)."""
+"""How long a leader with pending calls may stay silent before the client asks the other members which leader they
+follow. The value is shorter than the fastest election."""
 
 LEADER_CHECK_S = 0.1
 """How often the client checks a leader with pending calls. Also the timeout for the status of the other members."""
 
 
 class Metadata(Protocol):
-    """The replicated metadata, as `MetaClient` provides it."""
+    """The interface for committing commands to the replicated metadata and for querying it. `MetaClient` implements
+    it."""
 
     async def commit[R](
         self,
@@ -79,47 +81,56 @@ class Metadata(Protocol):
 
 
 class TimedMetadata(Metadata, Protocol):
-    """`Metadata` with its clock, for background work."""
+    """The `Metadata` interface plus the state time (the clock of the metadata), which background work needs."""
 
     @property
     def state_time_ms(self) -> int:
-        """Approximate state time; 0 while it is not known."""
+        """The approximate state time (the clock of the metadata), or 0 while it is unknown."""
 
 
 class AccessMetadata(TimedMetadata, Protocol):
-    """`Metadata` with the access revision, which tells whether cached rules are still in force."""
+    """The `Metadata` interface plus the access revision, which shows whether cached access rules are still valid."""
 
     @property
     def access_revision(self) -> int:
-        """The highest access revision that a read returned; 0: unknown."""
+        """The highest revision of the access rules that any read has returned, or 0 if unknown."""
 
     async def require_level(self, level: int, what: str) -> None:
-        """Raises Refused (LevelTooLow), which names `what`, if the cluster is at a lower feature level; Unavailable."""
+        """Check that the cluster has at least this feature level.
+
+        Raises Refused (LevelTooLow), with the feature name `what` in its message, if the level is lower. Raises
+        Unavailable if the level cannot be determined.
+        """
 
     @property
     def access_changes(self) -> AccessChanges:
-        """The changes that led to that access revision."""
+        """The recent changes of access rules, up to `access_revision`."""
 
 
 class Direct(Protocol):
-    """Reads that need no step of Raft (`metaraft.direct.reader`)."""
+    """The interface for reading a local member's database directly, without a Raft round (`metaraft.direct.reader`)."""
 
     def prepare(self, leader: Channel) -> bool:
-        """Begin the calls that a read would wait for. Returns whether it needs any."""
+        """Start the confirmation calls that the next read would otherwise have to wait for. Returns whether any such
+        call is needed."""
 
     async def read(
         self, query: Query[Any], space: int, known: int = 0, leader: Channel | None = None, *, prepared: bool = False
     ) -> tuple[QueryResult, int, Subjects] | None:
-        """The result, the access revision and what has changed after the revision `known`, read linearizably; or None
-        if the leader must be asked. `leader` is the member that is believed to lead. With `prepared` the read counts
-        as begun at the last call of `prepare`."""
+        """Run a query linearizably on the local database. Returns None if the query must be sent to the leader instead.
+
+        Otherwise returns the result, the access revision, and the access rules that have changed since the revision
+        `known`. `leader` is the channel to the presumed leader. With `prepared`, the read counts as having started at
+        the last call of `prepare`.
+        """
 
     async def follow(self, channel: Channel) -> None:
-        """Use the member behind a channel for direct reads whenever that is possible, until cancelled."""
+        """Use the member at the other end of `channel` for direct reads whenever possible. Runs until cancelled."""
 
 
 class MetaClient:
-    """Connections to all members, maintained by `run`. Calls may be made from any task of the same trio run."""
+    """The client of the metadata service. `run` maintains its connections to all members. Any task of the same trio run
+    may call it."""
 
     def __init__(
         self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: Direct | None = None
@@ -127,12 +138,12 @@ class MetaClient:
         self._configured = config
         self.status_timeout_s = max(STATUS_TIMEOUT_S, config.timings.election_timeout_max_s)
         self._direct = direct
-        spread = random or Random(os.urandom(8))  # noqa: S311 - spreads retries, no secret
+        spread = random or Random(os.urandom(8))  # noqa: S311 - retry jitter, not a secret
         self._known = Members((), spread)
-        self._is_large: dict[int, bool] = {}  # by slot
-        self._level = 0  # the highest that a member has reported
+        self._is_large: dict[int, bool] = {}  # whether the member's database is large, by slot
+        self._level = 0  # the highest feature level that any member has reported
         self._called = trio.Event()  # set at each call, to wake `_follow_leader`
-        self._urgent = 0  # calls in flight, without those that the leader may hold back
+        self._urgent = 0  # number of calls in flight, excluding long polls
         self._expected: tuple[str, int] | None = None  # trace id and access revision of the last `expect_read`
         beside = None if direct is None else lambda _slot, channel: direct.follow(channel)
         self._connections = MemberChannels(config, me, self._known.changed, beside)
@@ -142,9 +153,9 @@ class MetaClient:
 
     def _use(self, membership: Membership) -> None:
         self.membership = membership
-        """The newest committed membership that is known. It has no slots if no change is known."""
+        """The newest committed membership that this client has seen. It is empty if no membership change is known."""
         self.config = with_members(self._configured, membership)
-        """The configuration with the members of that membership."""
+        """The cluster configuration, with its members updated to match `membership`."""
         slots = [member.slot for member in self.config.member]
         self._majority = len(membership.counted or slots) // 2 + 1
         self._known.set_slots(slots)
@@ -156,42 +167,46 @@ class MetaClient:
 
     @property
     def leader(self) -> int | None:
-        """The slot believed to lead."""
+        """The slot of the presumed leader, or None if it is unknown."""
         return self._known.leader
 
     @property
     def state_time_ms(self) -> int:
-        """State time last seen, plus the time passed since; 0 while none was seen."""
+        """An estimate of the current state time: the last value received plus the time elapsed since. It is 0 until a
+        value has been received."""
         return self._known.state_time_ms(trio.current_time())
 
     @property
     def patience_s(self) -> float:
-        """The time that calls get beyond their deadlines, because the members' disks are slow."""
+        """The extra time that calls get beyond their deadlines while the members' disks are slow."""
         return self._known.patience_s(trio.current_time())
 
     @property
     def access_revision(self) -> int:
-        """The highest access revision that a read returned. 0 means unknown: access rules must not be cached then.
+        """The highest access revision that any read has returned. 0 means unknown, and access rules must not be cached
+        then.
 
-        Rules that were read at this revision may authorize a request under one condition: some read began after the
-        request arrived, and that read has ended.
+        Rules that were cached at this revision may authorize a request only after a read that started after the
+        request's arrival has completed.
         """
         return self._known.access_changes.revision
 
     @property
     def access_changes(self) -> AccessChanges:
-        """The changes that led to that access revision, as far as reads have returned them."""
+        """The recent changes of access rules up to `access_revision`, as far as reads have reported them."""
         return self._known.access_changes
 
     def inline_bytes(self) -> int:
-        """The largest content that a new object should store in the metadata."""
+        """Return the maximum size of a new object whose data should be stored inline in the metadata."""
         configured = self._configured.limits.inline_bytes
         return min(configured, LARGE_DATABASE_INLINE_BYTES) if any(self._is_large.values()) else configured
 
     async def require_level(self, level: int, what: str) -> None:
-        """Raises Refused (LevelTooLow), which names `what`, if the cluster is at a lower feature level; Unavailable.
+        """Check that the cluster has at least this feature level.
 
-        For features that the members do not see in a command, but that older API processes would misread.
+        Use this for features that the members cannot detect in a command, but that older API processes would misread.
+        Raises Refused (LevelTooLow), with the feature name `what` in its message, if the level is lower. Raises
+        Unavailable if too few members respond.
         """
         if self._level < level:
             levels = [status.level for status in await self.status() if status.role != "unreachable"]
@@ -199,7 +214,9 @@ class MetaClient:
             if self._level < level and len(levels) < self._majority:
                 if self._known.has_quorum(trio.current_time()):
                     raise too_busy()
-                raise Unavailable("NoQuorum", "no quorum: too few members report the feature level")
+                raise Unavailable(
+                    "NoQuorum", "no quorum: too few metadata members responded to determine the cluster's feature level"
+                )
         if self._level < level:
             raise level_too_low(level, what)
 
@@ -212,7 +229,8 @@ class MetaClient:
             task_status.started()
 
     async def refresh(self) -> None:
-        """Learn of the members that were added, removed or moved, and wait briefly for the connections to all."""
+        """Fetch the current membership, to discover added, removed or moved members, and wait briefly until all are
+        connected."""
         while True:
             known = self.membership
             with trio.move_on_after(self.config.timings.connect_s):
@@ -227,20 +245,21 @@ class MetaClient:
         if (channel := self._channels.get(slot)) is not None:
             await channel.wait_connected()
             await self._fetch_membership(slot)
-        if self.membership is not known:  # the members that are still awaited may be gone
+        if self.membership is not known:  # stop waiting for members that may have been removed
             waiting.cancel()
 
     async def learn(self, membership: Membership) -> None:
-        """Use a committed membership, if it is newer than the known one."""
+        """Adopt a committed membership and cache it on disk, if it is newer than the current membership."""
         if membership.index > self.membership.index:
             self._use(membership)
             with trio.CancelScope(shield=True), suppress(OSError):  # the folder may be read-only or full
                 await trio.to_thread.run_sync(remember, self.config, membership)
 
     async def _fetch_membership(self, slot: int) -> bool:
-        """Returns whether the member is idle."""
+        """Fetch the membership and the health hints from one member, and apply them. Returns whether the member is
+        idle."""
         if (channel := self._channels.get(slot)) is not None:
-            with suppress(TrilithError, *UNDECODABLE):  # another member is asked later
+            with suppress(TrilithError, *UNDECODABLE):  # a later poll tries another member
                 body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + self.status_timeout_s)
                 response = decode_members(body)
                 self._known.note_slow_sync(response.slow_sync_s, trio.current_time())
@@ -253,11 +272,12 @@ class MetaClient:
         return False
 
     async def _follow_membership(self) -> None:
-        """Ask the members in turn for the membership, for their slow syncs, and whether they are idle."""
+        """Poll the members in rotation for the membership, the duration of slow disk syncs, and whether the cluster is
+        idle."""
         for number in itertools.count():
             await tick(MEMBERSHIP_POLL_S)
             up = [slot for slot, channel in sorted(self._channels.items()) if channel.connected]
-            if is_idle():  # a member without a quorum is not idle, so the nearest member suffices
+            if is_idle():  # polling a local member suffices: without a quorum, it would not report idle
                 up = [slot for slot in up if self._channels[slot].is_local] or up
             if not (up and await self._fetch_membership(up[number % len(up)])):
                 note_activity()
@@ -297,14 +317,14 @@ class MetaClient:
         access_subjects: Subjects = (EVERY_SUBJECT,),
         origin: Origin | None = None,
     ) -> R:
-        """Apply a command exactly once per idempotency `key` (16 bytes; a new key by default).
+        """Commit a command exactly once per idempotency `key` (16 bytes; a new key by default), and return its result.
 
         `buckets`, `access_revision`, `objects` and `access_subjects` are preconditions, which `Envelope` describes.
 
-        Raises Refused or Unavailable if the state machine returns `Failed`; AccessChanged means that these
-        rules or one of the `objects` have changed. Raises Unavailable (NoQuorum, Overloaded, LogFull, NoSpace, ...)
-        if the command was not applied, and OutcomeUnknown if it may have been applied. The command may also have been
-        applied after a cancel.
+        Raises Refused or Unavailable if the state machine returns `Failed`; the code AccessChanged means that the
+        access rules or one of the `objects` have changed. Raises Unavailable (NoQuorum, Overloaded, LogFull, NoSpace,
+        ...) if the command was not applied, and OutcomeUnknown if it may have been applied. If the call is cancelled,
+        the command may also have been applied.
         """
         key = key or os.urandom(16)
         call = Commit(
@@ -322,18 +342,22 @@ class MetaClient:
         return await self._run(call, trace_id, space)
 
     def expect_read(self, trace_id: str) -> None:
-        """Note that a request has arrived which is likely to read an object. Another host can then confirm that read
-        while the request is authorized.
+        """Prepare for a read that a newly arrived request is likely to make. Another host can then confirm that the
+        local database is current while the request is still being authorized.
 
-        The read counts as begun now, unless this client calls a member or learns of new access rules before it.
+        The read counts as having started now, unless this client first calls a member or receives new access rules.
         """
         leader = self._channels.get(self._known.leader or 0)
         if self._direct is not None and leader is not None and self._direct.prepare(leader):
             self._expected = trace_id, self.access_revision
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
-        """Linearizable: the result reflects all that was acknowledged before the call. The one exception is
-        `ListChunks.may_lag`. Raises Refused, Unavailable."""
+        """Run a query and return its result.
+
+        The read is linearizable: the result reflects every command that was acknowledged before the call. The only
+        exception is `ListChunks.may_lag`. Raises Refused if the query is refused, and Unavailable if no leader responds
+        in time.
+        """
         if self._direct is not None:
             leader = self._channels.get(self._known.leader or 0)
             known = self.access_revision
@@ -343,7 +367,8 @@ class MetaClient:
                 if found is not None:
                     return cast(A, self._known.checked(*found))
             except TrilithError as error:
-                if error.code not in ("NoSuchBucket", "TimeNotReached"):  # an alias may name a time after these rows
+                # An alias may refer to a time that is newer than the local database.
+                if error.code not in ("NoSuchBucket", "TimeNotReached"):
                     raise
         if type(query) is ListChunks and query.may_lag:
             answer = await self._shared.answer(encode(QueryRequest(space, query)), deadline)
@@ -353,7 +378,10 @@ class MetaClient:
         return await self._run(call, trace_id, space, urgent=type(query) is not WatchFeeds)
 
     async def index(self, *, deadline: float) -> int:
-        """The log index that covers every command acknowledged before this call. Raises Refused, Unavailable."""
+        """Return a log index that covers every command acknowledged before this call.
+
+        Raises Refused if the member refuses the call, and Unavailable if no leader responds in time.
+        """
         return await self._run(Index(self._known, deadline=deadline), "", DEFAULT_SPACE)
 
     async def _run[T](self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True) -> T:
@@ -382,7 +410,8 @@ class MetaClient:
                 self._urgent -= urgent
 
     async def status(self) -> list[MemberStatus]:
-        """The status of every member, including unreachable members, sorted by slot. Not linearizable."""
+        """Return the status of every member, including unreachable members, sorted by slot. The result is not
+        linearizable."""
         statuses = await self._statuses(self._channels)
         if any(status.membership_index > self.membership.index for status in statuses):
             with trio.move_on_after(self.status_timeout_s):
@@ -395,11 +424,13 @@ class MetaClient:
         return sorted(statuses, key=lambda status: status.slot)
 
     async def leader_refusal(self) -> str:
-        """The code with which the known leader refuses new data; empty if it takes some, or does not respond."""
+        """Return the error code with which the leader currently refuses new data. Returns an empty string if the leader
+        accepts data or does not respond."""
         return next((one.refusal for one in await self._statuses([self.leader or 0]) if one.role == "leader"), "")
 
     async def _statuses(self, slots: Iterable[int], timeout_s: float = math.inf) -> list[MemberStatus]:
-        """The status of these members, in the order of their responses. Members that miss the timeout are left out."""
+        """Return the status of these members, in the order of their responses. Members that miss the timeout are
+        omitted."""
         found: dict[int, MemberStatus] = {}
         with trio.move_on_after(timeout_s):
             async with trio.open_nursery() as nursery:
@@ -417,11 +448,13 @@ class MetaClient:
         except TrilithError as error:
             status = MemberStatus(slot=slot, name=name, role="unreachable", error=f"{error.code}: {error.message}")
         except UNDECODABLE as error:
-            status = MemberStatus(slot=slot, name=name, role="unreachable", error=f"invalid response: {error}")
+            status = MemberStatus(
+                slot=slot, name=name, role="unreachable", error=f"invalid response to a status request: {error}"
+            )
         found[slot] = status
 
     def leads(self, slot: int) -> None:
-        """Note that a member has reported itself as leader."""
+        """Record that the member in `slot` has reported itself as the leader."""
         if slot in self._channels:
             self._known.leader = slot
 

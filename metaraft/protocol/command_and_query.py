@@ -1,4 +1,4 @@
-"""What commands and queries have in common: their base classes, and the result of commands that return nothing else."""
+"""The base classes of commands and queries, and `Done`, the result of commands that have no specific result."""
 
 from typing import ClassVar
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class Command[R](msgspec.Struct, frozen=True):
-    """A change with a result `R`, unless it is refused.
+    """The base class of commands, which change the metadata. `R` is the type of the result if the command succeeds.
 
     Each command must declare `level_min`, `heavy` and `grows`, because no default is right for all commands.
     """
@@ -20,14 +20,14 @@ class Command[R](msgspec.Struct, frozen=True):
 
     @property
     def grows(self) -> bool:
-        """Whether the leader refuses the command while its log or disk is short of space. This is False for deletes,
-        aborts, garbage collection and commands that take access away."""
+        """Whether the command adds data, so that the leader refuses it while its log or disk is low on space. This is
+        False for deletes, aborts, garbage collection and commands that revoke access."""
         raise NotImplementedError
 
     @property
     def changed_keys(self) -> tuple[str, ...] | None:
-        """The object keys whose `GetObject` the command may change; None if it may change any. Direct reads of these
-        keys go to the leader until the command is applied (`metaraft.direct.unapplied_keys`)."""
+        """The object keys for which the command may change the result of `GetObject`, or None if it may affect any key.
+        Direct reads of these keys go to the leader until the command is applied (`metaraft.direct.unapplied_keys`)."""
         return None
 
     def __init_subclass__(cls) -> None:
@@ -37,10 +37,10 @@ class Command[R](msgspec.Struct, frozen=True):
 
 
 class Query[A](msgspec.Struct, frozen=True):
-    """A read with a result `A`, unless it is refused."""
+    """The base class of queries, which read the metadata. `A` is the type of the result if the query succeeds."""
 
 
 class Done(msgspec.Struct, frozen=True, tag="done"):
-    """The command was applied (or nothing had to change)."""
+    """The result of a command that was applied, or that had nothing to change."""
 
     revision: int

@@ -1,5 +1,5 @@
-"""The values that say how chunks are compressed. docs/internals/compression-format.md specifies the format, and
-`api.core.data.frames` has the compressor. Members store these values and never decompress."""
+"""Data types that describe how chunks are compressed. docs/internals/compression-format.md specifies the format, and
+`api.core.data.frames` has the compressor. Members only store these values and never decompress data."""
 
 from collections.abc import Iterable
 from itertools import accumulate
@@ -10,27 +10,28 @@ import msgspec
 from cluster.limits import CHUNK_BYTES, KIB
 
 COMPRESSION_LEVEL = 4
-"""The feature level that introduced frames."""
+"""The feature level that introduced compression."""
 
 FRAME_BYTES = 256 * KIB
-"""The content of each frame of a chunk but the last."""
+"""The uncompressed size of each frame of a chunk. Only the last frame may be smaller."""
 
 _END_BYTES = 3
 
 FRAMES_BYTES_MAX = 3 + _END_BYTES * CHUNK_BYTES // FRAME_BYTES
-"""How much longer a reference becomes in a command or a row if its chunk is compressed."""
+"""The maximum number of bytes that the frame index of a compressed chunk adds to a chunk reference in a command or
+row."""
 
 
 class Compression(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Whether a bucket compresses its new `plain` objects, and its new `encrypted` ones. With `existing`, the steward
-    compresses or decompresses the bucket's other versions to match."""
+    """The compression settings of a bucket. `plain` compresses new unencrypted objects, and `encrypted` compresses new
+    encrypted objects. With `existing`, the steward compresses or decompresses the existing versions to match."""
 
     plain: bool = False
     encrypted: bool = False
     existing: bool = False
 
     def covers(self, *, is_encrypted: bool) -> bool:
-        """Whether such an object is compressed."""
+        """Return whether these settings compress an encrypted or an unencrypted object, depending on `is_encrypted`."""
         return self.encrypted if is_encrypted else self.plain
 
 
@@ -38,15 +39,15 @@ NO_COMPRESSION = Compression()
 
 
 class Frames(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The frames of a compressed chunk with `content_bytes`. `ends` has the offset in the chunk at which each frame
-    ends, packed so that the references of a 5 GiB object fit into one command."""
+    """The frame index of a compressed chunk whose uncompressed size is `content_bytes`. `ends` has the offset in the
+    stored chunk at which each frame ends, packed so that the references of a 5 GiB object fit into one command."""
 
     content_bytes: int
     ends: bytes
 
     @classmethod
     def of(cls, content_bytes: int, lengths: Iterable[int]) -> Self:
-        """The frames that have these stored lengths."""
+        """Build the frame index from the stored lengths of the frames."""
         return cls(content_bytes, b"".join(end.to_bytes(_END_BYTES) for end in accumulate(lengths)))
 
     @property
@@ -55,20 +56,22 @@ class Frames(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return int.from_bytes(self.ends[-_END_BYTES:])
 
     def start_of(self, number: int) -> int:
-        """The offset in the chunk at which a frame begins, and the frame before it ends."""
+        """Return the offset in the stored chunk at which the frame `number` starts, which is also where the previous
+        frame ends."""
         return int.from_bytes(self.ends[(number - 1) * _END_BYTES : number * _END_BYTES]) if number else 0
 
     def lengths_of(self, number: int) -> tuple[int, int]:
-        """The stored length of a frame, and the length of its content. They are equal if it is not compressed."""
+        """Return the stored length and the uncompressed length of a frame. They are equal if the frame is not
+        compressed."""
         content_bytes = min(FRAME_BYTES, self.content_bytes - number * FRAME_BYTES)
         return self.start_of(number + 1) - self.start_of(number), content_bytes
 
     def cover(self, start: int, stop: int) -> tuple[int, int]:
-        """The start and stop in the chunk of the frames that have the bytes [start, stop) of the content."""
+        """Return the byte range in the stored chunk of the frames that contain the uncompressed bytes [start, stop)."""
         return self.start_of(start // FRAME_BYTES), self.start_of(-(-stop // FRAME_BYTES))
 
     def invalid(self) -> str | None:
-        """Why no chunk can have these frames, or None."""
+        """Return the reason why this frame index is invalid, or None if it is valid."""
         count = -(-self.content_bytes // FRAME_BYTES)
         if not self.chunk_bytes < self.content_bytes <= CHUNK_BYTES or len(self.ends) != count * _END_BYTES:
             return f"these are not the frames of a compressed chunk with {self.content_bytes} bytes of content"

@@ -1,4 +1,4 @@
-"""Preconditions on a version, as the state machine decides them. Pure.
+"""Evaluates the preconditions of a request against an object version, for the state machine. Does no I/O.
 
 RFC 9110 (section 13) defines two pairs of conditions. `If-Match` takes precedence over `If-Unmodified-Since`, and
 `If-None-Match` over `If-Modified-Since`: if both of a pair are given, only the first is evaluated. A date condition is
@@ -25,7 +25,8 @@ class Present(msgspec.Struct, frozen=True):
 
 
 def unmet(condition: Condition, present: Present | None, key: str) -> Failed | None:
-    """The refusal if a version does not meet a condition. `present` is None for no version or a delete marker."""
+    """Return a PreconditionFailed refusal if the version does not meet the condition, or None if it does. `present` is
+    None if there is no version, or if the version is a delete marker."""
     reason = _unmet(condition, present)
     return None if reason is None else refused("PreconditionFailed", f"{reason}: {key!r}")
 
@@ -62,7 +63,8 @@ def _differs(condition: Condition, present: Present | None) -> str | None:
 
 
 def _after(present: Present | None, since_ms: int | None) -> bool | None:
-    """Whether the version was created in a later second; None: there is nothing to compare."""
+    """Return whether the version was created after `since_ms`, comparing whole seconds. Returns None if the version or
+    the time is missing."""
     if present is None or since_ms is None:
         return None
     return present.created_ms // 1000 > since_ms // 1000

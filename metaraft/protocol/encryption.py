@@ -1,6 +1,5 @@
-"""The values that say how objects are encrypted. docs/internals/encryption-format.md specifies the format, and
-`api.core.encryption` has the cipher. Members store these values and cannot open them.
-"""
+"""Data types that describe how objects are encrypted. docs/internals/encryption-format.md specifies the format, and
+`api.core.encryption` has the cipher. Members only store these values and cannot decrypt them."""
 
 from typing import Literal
 
@@ -16,12 +15,12 @@ MODE_NAMES: dict[EncryptionMode, str] = {"s3": "SSE-S3", "kms": "SSE-KMS", "cust
 class Encryption(msgspec.Struct, frozen=True, array_like=True):
     """How a version or an upload is encrypted.
 
-    `key` is its object key. In the mode `customer` the client's key has wrapped it, so it names no key. `context` is
-    the encryption context of the mode `kms`, and `bucket_key` is only shown to clients.
+    `key` is the wrapped object key. In the mode `customer`, the client's key has wrapped it, so it references no named
+    key. `context` is the encryption context of the mode `kms`, and `bucket_key` is only reported to clients.
 
-    Only a version has `list_tag`, which covers its list of parts, and `checksums`, which seals the values that its
-    checksums lack. Only an upload of the mode `customer` has `list_key`, because it may be completed without the
-    client's key.
+    Only versions have `list_tag`, which authenticates the list of parts, and `checksums`, the encrypted checksum values
+    that are omitted from the version's row. Only uploads in the mode `customer` have `list_key`, because they may be
+    completed without the client's key.
     """
 
     mode: EncryptionMode
@@ -34,21 +33,23 @@ class Encryption(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def strength(self) -> int:
-        """1 if whoever may read the object may use its key, and 2 if that takes more. A plain object has 0."""
+        """The level of protection: 1 if permission to read the object is enough to use its key, and 2 if the reader
+        also needs access to a specific key. An unencrypted object counts as 0."""
         return 1 if self.key.name == DEFAULT_KEY else 2
 
     @property
     def by_named_key(self) -> WrappedKey | None:
-        """The one key in it that a named key has wrapped, if there is any."""
+        """The key in this encryption that is wrapped by a named key, or None. There is at most one such key."""
         wrapped = self.list_key or self.key
         return wrapped if wrapped.name else None
 
 
 class BucketEncryption(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The encryption of a bucket's new objects whose requests ask for none. With the `mode` None they stay plain.
+    """The default encryption of a bucket, which applies to new objects whose requests specify none. If `mode` is None,
+    they are not encrypted.
 
-    `key` names the key of the mode `kms` as the client wrote it; empty means the default key. `blocks_customer_keys`
-    refuses new objects of the mode `customer`, and is None if the client did not say.
+    `key` identifies the key for the mode `kms` as the client wrote it; empty means the default key.
+    `blocks_customer_keys` refuses new SSE-C objects, and is None if the client did not specify it.
     """
 
     mode: Literal["s3", "kms"] | None = None
@@ -58,11 +59,11 @@ class BucketEncryption(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def key_name(self) -> str:
-        """The name in `key`, which may be an alias or an ARN."""
+        """The name of the named key, extracted from `key`, which may be an alias or an ARN."""
         name = self.key.replace(":", "/").rpartition("/")[2]
         return name if name and not self.key.endswith("aws/s3") else DEFAULT_KEY
 
     @property
     def strength(self) -> int:
-        """The `Encryption.strength` of the new objects."""
+        """The level of protection (`Encryption.strength`) that this default encryption gives to new objects."""
         return 0 if self.mode is None else 1 if self.key_name == DEFAULT_KEY else 2

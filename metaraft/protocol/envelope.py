@@ -1,4 +1,4 @@
-"""Commands as they are in the log."""
+"""The format in which commands are stored in the Raft log: envelopes and batches."""
 
 from collections.abc import Sequence
 
@@ -13,7 +13,7 @@ from metaraft.protocol.model import Version, Which
 
 
 class ObjectName(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The newest version of a key, or the one that `which` names."""
+    """Identifies an object version: the newest version of a key, or the version that `which` selects."""
 
     bucket: str
     key: str
@@ -24,7 +24,7 @@ type Objects = tuple[tuple[ObjectName, ObjectAccess], ...]
 
 
 def access_of(version: Version | None) -> ObjectAccess:
-    """The properties of a version that authorization can depend on."""
+    """Return the properties of a version that authorization can depend on: its owner, ACL and tags."""
     return None if version is None else (version.owner, version.acl, version.tags)
 
 
@@ -32,13 +32,15 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
     """One command in the log, with its idempotency `key` (16 bytes) and its preconditions.
 
     `buckets` has the names and ids of the buckets that a decision outside the log was based on. The command is refused
-    (NoSuchBucket) if one of these names has another bucket, or no bucket, when the command is applied. From level 3 on
-    AccessChanged goes first, because the id may come from a cache that was outdated before the request began.
+    (NoSuchBucket) if one of these names refers to another bucket, or to no bucket, when the command is applied. From
+    level 3 on, AccessChanged takes precedence, because the id may come from a cache that was outdated before the
+    request began.
 
     `access_revision` is the revision of the rules that authorized the command, or 0 if no such rules did.
-    `access_subjects` names these rules (`metaraft.protocol.iam.changes`). `objects` has the versions that the
+    `access_subjects` identifies these rules (`metaraft.protocol.iam.changes`). `objects` has the versions that the
     authorization depended on, as they were at that time. If one of these rules or versions has changed, the command has
-    no effect (AccessChanged). Below level 3 any change of access rules counts, so `access_subjects` needs no level.
+    no effect (AccessChanged). Below level 3 any change of access rules counts, so `access_subjects` does not depend on
+    a feature level.
 
     `origin` is sent only for a bucket whose change feed is on.
     """
@@ -64,8 +66,11 @@ class Batch(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DecodedBatch(msgspec.Struct, frozen=True):
-    """A `Batch` in memory. A member decodes each command once. `has_checked_versions`: this process has proposed the
-    batch, and so has found that each envelope claims the version that its command needs."""
+    """A `Batch` with its commands decoded, so that a member decodes each command only once.
+
+    `has_checked_versions` means that this process proposed the batch, and has therefore already verified that each
+    envelope declares the feature level that its command needs.
+    """
 
     state_time_ms: int
     envelopes: Sequence[Envelope]

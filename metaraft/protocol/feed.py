@@ -1,8 +1,8 @@
-"""The values of change feeds: changes, feeds and subscriptions.
+"""Data types for change feeds: changes, feeds and subscriptions.
 
-The **feed** of a bucket has one `Change` for each change of an object, ordered by revision. A **cursor** is a revision:
-whoever holds it has seen all changes up to that revision. A **subscription** is a cursor that the cluster keeps for
-the notifications to one target. `metaraft.state.feed` has the rules.
+The **feed** of a bucket has one `Change` for each change of an object, ordered by revision. A **cursor** is the
+revision up to which a reader has seen all changes. A **subscription** is a cursor that the cluster stores for the
+notifications to one target. `metaraft.state.feed` has the rules.
 """
 
 from typing import ClassVar, Literal
@@ -13,10 +13,10 @@ from cluster.limits import KIB
 from metaraft.protocol.originals import version_id
 
 SUBSCRIPTIONS_MAX = 100
-"""Subscriptions of one bucket (S3 allows as many notification configurations)."""
+"""The maximum number of subscriptions of one bucket. S3 has the same limit for notification configurations."""
 
 CONFIG_BYTES_MAX = 512 * KIB
-"""The configurations of a bucket's subscriptions together: they fit into one command."""
+"""The maximum total size of the configurations of a bucket's subscriptions. They must fit into one command."""
 
 type ChangeKind = Literal[
     "put",
@@ -36,10 +36,13 @@ type ChangeKind = Literal[
     "restore",
     "restored",
 ]
-"""`put`, `post`, `copy` and `complete` add a version. `delete` removes a version or a delete marker permanently, and
-`marker` adds a delete marker; `expire` and `expire_marker` do the same for a lifecycle rule. The other kinds change a
-version, which keeps its revision. `restore` is the request to restore it from an archive, and `restored` makes it
-readable."""
+"""The kinds of change that a feed records.
+
+`put`, `post`, `copy` and `complete` add a version. `delete` removes a version or a delete marker permanently, and
+`marker` adds a delete marker; `expire` and `expire_marker` do the same for a lifecycle rule. The other kinds modify a
+version, which keeps its revision. `restore` is the request to restore a version from an archive, and `restored` makes
+the version readable.
+"""
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -60,15 +63,15 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One change of an object. No other change has the same `revision`.
+    """One change of an object in a change feed. No other change has the same `revision`.
 
-    `version` is the revision of the version that was added, removed or changed; `null`, `is_marker`, `size` and `etag`
-    describe that version. `versioned` is False while the bucket's versioning is off. `number` and `offset` count the
-    changes and the bytes that the feed has recorded before this change, so that a lag is a difference.
-    `storage_class` is empty for STANDARD. It and `restored_until_ms` are also those of the version.
+    `version` is the revision of the version that was added, removed or changed. `null`, `is_marker`, `size`, `etag`,
+    `storage_class` (empty for STANDARD) and `restored_until_ms` describe that version. `versioned` is False while the
+    bucket's versioning is off. `number` and `offset` count the changes and the bytes that the feed has recorded before
+    this change, so a reader's lag can be computed by subtraction.
 
-    `transaction` is 0, or the first revision of the transaction that made the change. It is equal in all feeds. `more`
-    says that the next change in this feed belongs to the same transaction.
+    `transaction` is the first revision of the transaction that made the change, or 0. It is the same in all feeds.
+    `more` means that the next change in this feed belongs to the same transaction.
     """
 
     revision: int
@@ -98,12 +101,13 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Feed(msgspec.Struct, array_like=True):
-    """The feed of a bucket. It outlives the bucket until its subscriptions have got all changes.
+    """The state of a bucket's change feed. The feed outlives a deleted bucket until its subscriptions have received all
+    changes.
 
-    The feed has all changes after the revision `floor`, which is of the time `floor_ms`. `changes` and `bytes` count
-    all that it has ever recorded. A feed is `on` while it is `switched` on, has a subscription, or `edges` follow it.
-    Edges must evict the bucket's responses from before the revision `purged`. While the feed is `full`, the objects of
-    its bucket cannot be changed.
+    The feed contains all changes after the revision `floor`, whose time is `floor_ms`. `changes` and `bytes` count
+    everything that it has ever recorded. The feed is `on` while it is explicitly `switched` on, has a subscription, or
+    `edges` follow it. Edges must evict the bucket's responses from before the revision `purged`. While the feed is
+    `full`, the objects of its bucket cannot be changed.
     """
 
     bucket_id: int
@@ -122,11 +126,11 @@ class Feed(msgspec.Struct, array_like=True):
 
 
 class ChangedFeeds(msgspec.Struct, array_like=True):
-    """What has happened lately in the feeds of a space, for those who wait.
+    """A summary of the recent activity in all change feeds, for readers that wait for changes.
 
-    `latest` has the newest revision of each feed that has changed after the revision `floor`, by bucket id and oldest
-    first. `subscriptions` is the revision at which a subscription was last changed by anybody but its follower.
-    `dropped` is the newest revision at which a feed was purged that has been removed since.
+    `latest` maps the bucket id of each feed that has changed after the revision `floor` to its newest revision, oldest
+    first. `subscriptions` is the revision at which a subscription was last changed, other than by a progress report.
+    `dropped` is the newest purge revision among the feeds that have since been removed.
     """
 
     floor: int = 0
@@ -136,10 +140,11 @@ class ChangedFeeds(msgspec.Struct, array_like=True):
 
 
 class Gap(msgspec.Struct, frozen=True, array_like=True):
-    """A subscription has missed something between `from_ms` and `to_ms`.
+    """A period from `from_ms` to `to_ms` in which a subscription has missed changes.
 
-    `trimmed`: the cap has removed up to `changes` undelivered changes. `restored`: the metadata was restored from a
-    backup of that time, so the target may have seen changes that are undone.
+    The reason `trimmed` means that up to `changes` undelivered changes were deleted because the feed reached its size
+    limit. `restored` means that the metadata was restored from a backup of that time, so the target may have seen
+    changes that have been undone.
     """
 
     reason: Literal["trimmed", "restored"]
@@ -149,8 +154,9 @@ class Gap(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Subscriber(msgspec.Struct, frozen=True, array_like=True):
-    """The settings of a subscription. `name` is that of its target, and the API defines the content of `config`.
-    With `blocks`, the bucket refuses changes at the cap, and the subscription never misses one."""
+    """The settings of a subscription. `name` is the name of its target, and the API defines the content of `config`.
+    With `blocks`, the bucket refuses writes when the feed reaches its size limit, so the subscription never misses a
+    change."""
 
     name: str
     config: bytes = b""
@@ -158,10 +164,11 @@ class Subscriber(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
-    """How far a subscription has come: all changes up to `cursor` are finished, and `ahead` later ones.
+    """The delivery progress of a subscription. All changes up to `cursor` are finished, and `ahead` counts the later
+    changes that are finished too.
 
-    `delivered` and `failures` count the successful and the failed attempts since it was created. `error` is that of
-    the latest failed attempt, at `error_ms`. `failing` is the number of keys that wait for another attempt.
+    `delivered` and `failures` count the successful and the failed attempts since the subscription was created. `error`
+    and `error_ms` describe the latest failed attempt. `failing` is the number of keys that are waiting for a retry.
     """
 
     cursor: int
@@ -174,11 +181,12 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Subscription(msgspec.Struct, frozen=True, array_like=True):
-    """A target's position in a feed. It has the changes after the revision `since`.
+    """A notification target's position in a change feed. The subscription receives the changes after the revision
+    `since`.
 
-    `generation` is the revision since which its follower may continue: a follower of another generation must start
-    again from the cursor. `gap` is set until the follower has handled it. `missed` counts all changes that were
-    trimmed or skipped.
+    `generation` is the revision at which the subscription was last reset. A follower (the delivering task) that started
+    in another generation must restart from the stored cursor. `gap` is set until the follower has handled the gap.
+    `missed` counts all changes that were trimmed or skipped.
     """
 
     bucket_id: int
@@ -199,7 +207,7 @@ class Subscription(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SubscriptionId(msgspec.Struct, frozen=True, array_like=True):
-    """Names a subscription, also one of a deleted bucket."""
+    """Identifies a subscription. It uses the bucket's id, so it stays valid after the bucket is deleted."""
 
     bucket_id: int
     name: str

@@ -1,4 +1,5 @@
-"""The values of inventories. An inventory is a setting of a bucket, and a report is one list of its objects. Pure."""
+"""Data types for bucket inventories. An inventory is a setting of a bucket, and a report is one list of the bucket's
+objects. Does no I/O."""
 
 import re
 
@@ -8,24 +9,26 @@ from metaraft.protocol.jobs import Starter
 from metaraft.protocol.locks import DAY_MS
 
 INVENTORIES_MAX = 100
-"""Inventories of one bucket. S3 lists as many on one page."""
+"""The maximum number of inventories of one bucket, which is the number that S3 lists on one page."""
 
 FILES_MAX = 10_000
-"""Files of one report. One query returns their rows, and one command deletes them."""
+"""The maximum number of files of one inventory report. A single query returns their rows, and a single command deletes
+them."""
 
 NAME = re.compile(r"[A-Za-z0-9._-]{1,64}")
-"""S3's rule for the id of an inventory."""
+"""The syntax that S3 requires for the id of an inventory."""
 
 AHEAD_MS_MAX = 8 * DAY_MS
-"""Work that is due even later was planned by a clock that was ahead, and is due at once."""
+"""How far in the future inventory work can plausibly be due. A later due time was set by a clock that ran ahead, so
+that work is treated as due immediately."""
 
 type Position = tuple[str, int | None]
 """Where a listing continues: after a key, or after the version of that key with this revision."""
 
 
 class Definition(msgspec.Struct, frozen=True, array_like=True):
-    """The `configuration` as the API encodes it, and the caller with whose permissions reports are made. `every_days`
-    is 1 or 7, or 0 if reports are only made on request."""
+    """The definition of an inventory. `configuration` is encoded by the API, and reports are made with the permissions
+    of `starter`. `every_days` is 1 or 7, or 0 if reports are only made on request."""
 
     configuration: bytes
     starter: Starter
@@ -33,7 +36,7 @@ class Definition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReportFile(msgspec.Struct, frozen=True, array_like=True):
-    """A stored file of a report, with one line for each of its `objects`."""
+    """One data file of an inventory report. `objects` is the number of objects that it lists, one per line."""
 
     md5: bytes
     size: int
@@ -41,8 +44,9 @@ class ReportFile(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Report(msgspec.Struct, frozen=True, array_like=True):
-    """A report of the snapshot with this `revision`. `after` is None when all objects are listed. A complete report
-    has its `manifest`, as `BUCKET/KEY`."""
+    """An inventory report, which lists the bucket snapshot with this `revision`. `after` is where the listing
+    continues, or None once all objects are listed. `manifest` is the location (`BUCKET/KEY`) of the manifest of a
+    complete report."""
 
     revision: int
     created_ms: int
@@ -54,8 +58,12 @@ class Report(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Inventory(msgspec.Struct, frozen=True, array_like=True):
-    """An INVENTORY row. From the date `due_ms` on the steward has work, and 0 means at once. `last` is the newest
-    complete report. `error` says why the latest step has failed; steps have failed since `error_ms`."""
+    """The stored state of one inventory (an INVENTORY row).
+
+    `due_ms` is the time from which the steward has work to do; 0 means immediately. `last` is the newest complete
+    report. `error` is the reason why the latest step failed, and `error_ms` is the time since which steps have been
+    failing.
+    """
 
     name: str
     definition: Definition

@@ -1,4 +1,5 @@
-"""What a job does and how far it is. docs/jobs.md has the rules that users see."""
+"""Data types for restore, clone and rename jobs: their scope and their progress. docs/jobs.md has the rules that users
+see."""
 
 from typing import ClassVar, Literal
 
@@ -13,28 +14,30 @@ from metaraft.protocol.quotas import QuotaKind
 type JobKind = Literal["restore", "clone", "rename"]
 type JobState = Literal["running", "done", "cancelled", "failed"]
 type Reserved = dict[QuotaKind, Usage]
-"""What the keys up to some key will add to the quotas of a job's target."""
+"""The usage that a job's keys, up to a given key, will add to each quota of the job's target."""
 
 RUNNING_MAX = 64
-"""Jobs that run at once in a cluster. They take turns, so more would not finish sooner."""
+"""The maximum number of jobs that run concurrently in a cluster. They share the steward's time, so more jobs would not
+finish sooner."""
 
 RUNNING_PER_BUCKET_MAX = 8
-"""Running jobs with the same source."""
+"""The maximum number of running jobs with the same source bucket."""
 
 ENDED_MAX = 100
-"""Ended jobs that a cluster remembers."""
+"""The maximum number of finished jobs whose records a cluster keeps."""
 
 SKIPPED_NAMED_MAX = 20
-"""Skipped keys that a job names. It counts all of them by their reason."""
+"""The maximum number of skipped keys that a job lists by name. All skipped keys are also counted by reason."""
 
 
 class Scope(msgspec.Struct, frozen=True, array_like=True):
-    """What a job does: it gives the keys below `to_prefix` in `to_bucket` the objects that the keys below `prefix` in
-    `bucket` had at `point`, or have now.
+    """The source and the target of a job. The job copies the objects under `prefix` in `bucket` to `to_prefix` in
+    `to_bucket`. It reads them as of `point`, or in their current state if `point` is None.
 
-    * A restore has one bucket and one prefix. It deletes the keys that the point lacks, unless it `keeps_new` ones.
+    * A restore has one bucket and one prefix. It deletes the keys that did not exist at the point, unless `keeps_new`
+      is set.
     * A clone has one prefix, and a new bucket as its target.
-    * A rename has no point, and deletes each source. It replaces a target only if it `overwrites`.
+    * A rename has no point, and deletes each source object. It replaces an existing target only if `overwrites` is set.
     """
 
     kind: JobKind
@@ -47,18 +50,19 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
     overwrites: bool = False
 
     def target_key(self, key: str) -> str:
-        """The key in the target for a key in the source. It may be empty or too long."""
+        """Return the target key that corresponds to a source key. The result may be empty or too long."""
         return self.to_prefix + key[len(self.prefix) :]
 
     def leaves_plain(self, source: Version | None, target: Bucket) -> bool:
-        """Whether a restore brings a plain object into a bucket that encrypts, and no rewrite will encrypt it."""
+        """Return whether a restore puts an unencrypted object into a bucket with default encryption, and no background
+        rewrite will encrypt it."""
         encrypts = target.encryption is not None and target.encryption.mode is not None
         is_plain = source is not None and source.encryption is None
         return self.kind == "restore" and is_plain and encrypts and not target.encrypts_existing
 
     def leaves_weaker(self, source: Version | None, old: Version | None, target: Bucket) -> bool:
-        """Whether a restore or a clone stores an object with weaker encryption than its bucket's, or than that of the
-        object which it replaces, apart from the case of `leaves_plain`."""
+        """Return whether a restore or clone stores an object with weaker encryption than the bucket's default, or than
+        the object that it replaces. The case that `leaves_plain` covers is excluded."""
         if source is None or self.kind == "rename" or self.leaves_plain(source, target):
             return False
         will_encrypt = target.encrypts_existing and self.kind == "restore"
@@ -68,20 +72,24 @@ class Scope(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def takes_snapshot(self) -> bool:
-        """Whether the job begins with a snapshot: one that undoes it, or one of the present that it clones."""
+        """Whether the job starts by taking a snapshot. A restore does so to allow an undo, and a clone without a point
+        does so to fix its source state."""
         return self.kind == "restore" or (self.kind == "clone" and self.point is None)
 
     @property
     def written(self) -> tuple[tuple[str, str], ...]:
-        """The buckets and prefixes that the job changes."""
+        """The (bucket, prefix) pairs that the job modifies."""
         target = self.to_bucket, "" if self.kind == "clone" else self.to_prefix
         return (target, (self.bucket, self.prefix)) if self.kind == "rename" else (target,)
 
 
 class Counts(msgspec.Struct):
-    """Keys by what happened to them, and the size of the created and replaced ones. `kept` counts the new keys that a
-    restore was asked to keep. `plain` counts the restored objects that stay plain in a bucket that encrypts, and
-    `weaker` those of `Scope.leaves_weaker`."""
+    """The number of keys that a job has processed, by outcome.
+
+    `bytes` is the total size of the created and replaced objects. `kept` counts the new keys that a restore was told to
+    keep. `plain` counts the restored objects that stay unencrypted in a bucket with default encryption, and `weaker`
+    counts the objects for which `Scope.leaves_weaker` is true.
+    """
 
     created: int = 0
     replaced: int = 0
@@ -104,7 +112,7 @@ class Counts(msgspec.Struct):
         return self.created + self.replaced + self.deleted
 
     def count(self, new: Version | None, old: Version | None) -> None:
-        """Count a key whose object is changed. None is no object."""
+        """Count one key as created, replaced or deleted. `new` and `old` are None if there is no object."""
         if new is None:
             self.deleted += 1
             return
@@ -118,11 +126,11 @@ class Counts(msgspec.Struct):
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The change of one key, which is named as in the source.
+    """The change that a job makes for one key. `key` is the name in the source.
 
-    `source` and `target` are the marks (`mark_of`) of the versions that the step was authorized for. Without a `source`
-    the target is deleted. The new version has the content, metadata, tags, encryption and class of the source, and
-    within one bucket also its owner and ACL.
+    `source` and `target` are the fingerprints (`mark_of`) of the versions that the step was authorized for. If `source`
+    is empty, the target is deleted. The new version has the content, metadata, tags, encryption and storage class of
+    the source, and within one bucket also its owner and ACL.
     """
 
     key: str
@@ -131,7 +139,7 @@ class Step(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Skip(msgspec.Struct, frozen=True):
-    """A key that a job left as it was, and the refusal that is the reason."""
+    """A key that a job has skipped, with the error that caused the skip."""
 
     key: str
     code: str
@@ -139,8 +147,11 @@ class Skip(msgspec.Struct, frozen=True):
 
 
 class Starter(msgspec.Struct, frozen=True, array_like=True):
-    """Who started a job: a `name` for people, and an `identity` that no other caller has. The API encodes `actor`, by
-    which the steward finds that caller's permissions; it has no secret, and an ended job drops it."""
+    """The caller who started a job.
+
+    `name` is for display, and `identity` identifies the caller uniquely. `actor` is encoded by the API, and lets the
+    steward look up the caller's permissions. It contains no secret, and is cleared when the job finishes.
+    """
 
     name: str
     identity: str
@@ -148,11 +159,13 @@ class Starter(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BucketJob(msgspec.Struct, array_like=True):
-    """A JOB or ENDED_JOB row. The id is the revision of the job's start.
+    """The stored state of a restore, clone or rename job (a JOB or ENDED_JOB row). `job_id` is the revision at which
+    the job started.
 
-    `snapshot` is the label of the snapshot that the job took at its start, and `base` the point of that snapshot if the
-    job is a restore. `cursor` is the last key that it has dealt with. A rename `is_checking` while it examines all keys
-    without a change; `checked` counts these. `error` says why the job has failed, or why it is waiting.
+    `snapshot` is the label of the snapshot that the job took at its start, and `base` is the point of that snapshot if
+    the job is a restore. `cursor` is the last key that the job has processed. `is_checking` is set during the first
+    pass of a rename, which examines all keys without changing them; `checked` counts those keys. `error` is the reason
+    why the job has failed, or why it is waiting.
     """
 
     job_id: int
@@ -177,20 +190,22 @@ class BucketJob(msgspec.Struct, array_like=True):
 
 
 class JobDone(msgspec.Struct, frozen=True, tag="job_done"):
-    """The job after a command, without its list of skipped keys: results are stored for minutes."""
+    """The result of a job command: the job's new state. The list of skipped keys is omitted, because results are stored
+    for minutes."""
 
     job: BucketJob
 
 
 def mark_of(version: Version | None) -> bytes:
-    """Identifies a version together with all that a decision about it can depend on. Empty for no version."""
+    """Return a fingerprint of a version's revision and of the attributes that authorization depends on (owner, ACL,
+    tags). Returns empty bytes for None."""
     if version is None:
         return b""
     return blake3(msgspec.msgpack.encode((version.revision, version.owner, version.acl, version.tags))).digest(16)
 
 
 def invalid_scope(scope: Scope) -> str | None:
-    """Why no job can have this scope, or None."""
+    """Return the reason why a job scope is invalid, or None if it is valid."""
     for prefix in (scope.prefix, scope.to_prefix):
         if len(prefix.encode()) > KEY_BYTES_MAX or "\x00" in prefix:
             return f"a prefix has at most {KEY_BYTES_MAX} bytes, and no U+0000"
@@ -209,5 +224,5 @@ def invalid_scope(scope: Scope) -> str | None:
 
 
 def overlap(one: str, other: str) -> bool:
-    """Whether some key begins with both prefixes."""
+    """Return whether two prefixes overlap, which means that one starts with the other."""
     return one.startswith(other) or other.startswith(one)

@@ -1,8 +1,8 @@
-"""Computes the feature level that the cluster must be at to accept a command. Pure.
+"""Computes the feature level that the cluster must have to accept a command. Does no I/O.
 
-A program drops the fields of a command that it does not know. It would apply a newer command in the older way, and its
-rows would differ from those of the other members. So every addition declares the level that introduced it, and a
-command that uses the addition enters the log only at that level.
+An older release ignores the fields of a command that it does not know. It would apply a newer command in the older way,
+and its rows would differ from the rows of the other members. So every addition declares the level that introduced it,
+and a command that uses the addition enters the log only at that level.
 
 | addition | declaration |
 |---|---|
@@ -12,8 +12,8 @@ command that uses the addition enters the log only at that level.
 | a kind of IAM entity | an entry in `ADDED_KINDS` |
 | a kind of target | an entry in `ADDED_TARGET_KINDS` |
 
-An added field follows all older fields, and its default means what the program did before. While the field has its
-default it needs no level, and `metaraft.rows.encoding` leaves it out of the row.
+An added field follows all older fields, and its default selects the behaviour of earlier releases. While the field has
+its default it needs no level, and `metaraft.rows.encoding` omits it from the row.
 """
 
 from collections.abc import Callable, Iterable
@@ -32,19 +32,20 @@ from metaraft.protocol.struct_functions import compiled, is_set, tuple_fields
 from metaraft.protocol.targets import ADDED_TARGET_KINDS, TargetKind
 
 type _Rule = Callable[[Any], int]
-"""Returns the level that a value needs."""
+"""A function that returns the feature level that a value requires."""
 
 _ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS, **ADDED_TARGET_KINDS}
 
 
 def version_needed(command: AnyCommand) -> int:
-    """The lowest feature level that covers everything in the command."""
+    """Return the lowest feature level that supports the command and all fields and values that it uses."""
     return _rules[type(command)](command)
 
 
 @cache
 def added_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
-    """The name, default and level of each field that was added to a struct, in the order of the fields."""
+    """Return the name, default and feature level of each field that was added to a struct after its first release, in
+    field order."""
     added = getattr(kind, "added", {})
     return [
         (
@@ -58,7 +59,7 @@ def added_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
 
 
 def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> list[str]:
-    """The fields of a struct whose type is a wanted type, or contains one at any depth."""
+    """Return the names of the struct's fields whose type satisfies `wanted`, or contains such a type at any depth."""
 
     def contains(annotation: object) -> bool:
         if wanted(annotation):
@@ -73,7 +74,8 @@ def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> l
 
 
 class _Rules(dict[type, _Rule]):
-    """The rule of each type, made at its first use."""
+    """Maps each type to the function that computes the feature level of its values. Each function is generated on first
+    use."""
 
     def __missing__(self, kind: type) -> _Rule:
         rule = self[kind] = _struct_rule(kind) if issubclass(kind, Struct) else lambda _: 1
@@ -94,7 +96,8 @@ def _may_be_added(annotation: object) -> bool:
 
 @cache
 def _struct_rule(kind: type[Struct]) -> _Rule:
-    """A rule that looks only at the fields that may need a level."""
+    """Generate a function that returns the feature level that an instance of `kind` requires. For speed, it checks only
+    the fields that can require a level."""
     names, added, tuples = kind.__struct_fields__, added_fields(kind), tuple_fields(kind)
     assert names[len(names) - len(added) :] == tuple(name for name, _, _ in added), "added fields follow all others"
     checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
@@ -113,7 +116,8 @@ def _struct_rule(kind: type[Struct]) -> _Rule:
 
 
 def _registration_level(command: RegisterDisk) -> int:
-    """The state machine ignores two fields of the disk, and released programs send them at level 1."""
+    """Return the feature level that a `RegisterDisk` requires. `down_since_ms` and `seat` do not count, because the
+    state machine ignores them and existing releases send them at level 1."""
     return _struct_rule(RegisterDisk)(RegisterDisk(replace(command.disk, down_since_ms=None, seat=b"")))
 
 

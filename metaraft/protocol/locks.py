@@ -1,4 +1,4 @@
-"""The values of object lock (S3 User Guide, 'Locking objects with Object Lock'). `metaraft.state.locks` has the rules.
+"""Data types for object lock (S3 User Guide, 'Locking objects with Object Lock'). `metaraft.state.locks` has the rules.
 
 Times are in milliseconds since the epoch (UTC).
 """
@@ -14,7 +14,7 @@ DAY_MS = 86_400_000
 
 DAYS_MAX = 36_500
 YEARS_MAX = 100
-"""S3's longest default retention."""
+"""The longest default retention that S3 allows, in years."""
 
 UNTIL_MS_MAX = 253_402_300_799_999
 """The end of the year 9999, which is the last time that ISO 8601 can write with four digits."""
@@ -23,7 +23,8 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class Retention(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Protects a version until `until_ms`. A bypass overrides the mode GOVERNANCE, and nothing overrides COMPLIANCE."""
+    """Protects a version from deletion until `until_ms`. A request with the bypass flag can override the mode
+    GOVERNANCE, but nothing can override COMPLIANCE."""
 
     mode: Mode
     until_ms: int
@@ -41,24 +42,25 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class DefaultRetention(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The retention of a new version that asks for none. Either `days` or `years` is 0."""
+    """The retention that a bucket applies to new versions that specify none. Either `days` or `years` is 0."""
 
     mode: Mode
     days: int = 0
     years: int = 0
 
     def invalid(self) -> str | None:
-        """Why S3 does not allow this period, or None."""
+        """Return the reason why S3 does not allow this retention period, or None if it is valid."""
         if (0 < self.days <= DAYS_MAX and not self.years) or (0 < self.years <= YEARS_MAX and not self.days):
             return None
         return f"a default retention has 1 to {DAYS_MAX} days, or 1 to {YEARS_MAX} years"
 
     def starting(self, start_ms: int) -> Retention:
-        """The retention of a version that is created then. Years are calendar years, so leap days count."""
+        """Return the retention of a version that is created at `start_ms`. Years are calendar years, so leap days
+        count."""
         days = self.days
         if self.years:
             start = _EPOCH + timedelta(milliseconds=min(start_ms, UNTIL_MS_MAX - (YEARS_MAX + 1) * 366 * DAY_MS))
-            month = start.replace(day=1)  # February 29 has its anniversary on March 1
+            month = start.replace(day=1)  # so a period that starts on February 29 ends on March 1
             days = (month.replace(year=month.year + self.years) - month).days
         return Retention(self.mode, min(start_ms + days * DAY_MS, UNTIL_MS_MAX))
 

@@ -20,34 +20,40 @@ SERVICE = "metaraft"
 """Name of the service in the handshake."""
 
 NOT_AFTER_AHEAD_MS_MAX = 600_000
-"""How far ahead of state time a command's `not_after_ms` may be: its result is stored until then."""
+"""How far a command's deadline `not_after_ms` may be ahead of the state time. The limit exists because the command's
+result is stored until that deadline."""
 
 QUERY_BYTES_MAX = 256 * 1024
-"""Largest encoded `QueryRequest`: the longest one names the 640 chunks of a 5 GiB object, 22 KiB."""
+"""The maximum size of an encoded `QueryRequest`. The largest real query lists the 640 chunks of a 5 GiB object, and has
+22 KiB."""
 
 UNHASHED = "unhashed-"
-"""An offer whose `blake3` begins with this has only a name there. The BLAKE3 is the piece after the last byte."""
+"""The prefix of a snapshot offer's `blake3` field when the hash is not known yet, so that the field is only an
+identifier. The BLAKE3 hash is then sent as an extra piece after the last byte."""
 
 IN_BATCHES = "batches-"
-"""An offer whose `blake3` begins with this has only a name there, and its other fields describe the source at the start
-of the copy. Each piece is a `metaraft.snapshot.batches.Batch`, and its `offset` is its number."""
+"""The prefix of a snapshot offer's `blake3` field when the snapshot is sent in batches. The field is then only an
+identifier, and the offer's other fields describe the source at the start of the copy. Each piece is a
+`metaraft.snapshot.batches.Batch`, and its `offset` is the batch number."""
 
 
 class HashPoint(msgspec.Struct, frozen=True, array_like=True):
-    """The set hash of all rows after applying an entry."""
+    """The hash over all rows of a member's database (the set hash) after the log entry `index` has been applied."""
 
     index: int
     set_hash: bytes
 
 
 class Dispute(msgspec.Struct, frozen=True, array_like=True):
-    """Diverged members: the different set hashes at one index, by slot."""
+    """Evidence that the members' databases have diverged: each member's hash of all rows at the log entry `index`, by
+    slot."""
 
     index: int
     hashes: dict[int, bytes]
 
     def correct_hash(self, leader: int, majority: int) -> bytes | None:
-        """The hash of a majority, or else the hash of the leader. None if neither is known."""
+        """Return the hash that counts as correct: the hash of a majority, or otherwise the leader's hash. Returns None
+        if neither is known."""
         if not self.hashes:
             return None
         most, count = Counter(self.hashes.values()).most_common(1)[0]
@@ -55,20 +61,24 @@ class Dispute(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Method(enum.IntEnum):
-    """Methods of the service. `metaraft.protocol.authorization` checks who may call them.
+    """The RPC methods of a member. `metaraft.protocol.authorization` checks who may call them.
 
-    Only members call RAFT, NOTE, REPORT, INTRODUCE and SEND_COMMIT, which have no response, and HISTORY,
+    Only members call RAFT, `NOTE`, REPORT, INTRODUCE and SEND_COMMIT, which have no response, and HISTORY,
     SNAPSHOT_OFFER, SNAPSHOT_READ and SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER, BACKUP and SCRUB_MIRROR.
     Chunk daemons may not call COMMIT, READ, READ_AT, READ_AFTER, INDEX, DIRECT, NOTICE, FIND, HOST_KEYS and LOGS.
 
-    The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
-    done. The body of NOTICE is an applied index, and its response is a `metaraft.direct.notices.Notice`. The body of
-    FIND is a list of encoded `QueryRequest`s for objects, and its response is `metaraft.direct.notices.Answers`.
-    SCRUB_MIRROR has no body, and its empty response is sent when the member has verified its mirror.
-    The body of READ_AT is an index and an encoded `QueryRequest`. Its response is the `QueryResult`, or empty if the
-    member has not applied that index. READ_AFTER has the same body, but the member waits for the index. Its response
-    is a `metaraft.direct.notices.Answer`, or empty for an empty query. SEND_COMMIT has no body, and asks the leader for
-    a heartbeat.
+    The bodies that have no struct in this module:
+
+    * CHANGE: the body is a `metaraft.raft.membership.Change`. The empty response is sent when the change is complete.
+    * NOTICE: the body is an applied index, and the response is a `metaraft.direct.notices.Notice`.
+    * FIND: the body is a list of encoded `QueryRequest`s for objects, and the response is
+      `metaraft.direct.notices.Answers`.
+    * SCRUB_MIRROR: there is no body. The empty response is sent when the member has verified its mirror.
+    * READ_AT: the body is an index and an encoded `QueryRequest`. The response is the `QueryResult`, or empty if the
+      member has not applied that index.
+    * READ_AFTER: the body is as for READ_AT, but the member waits for the index. The response is a
+      `metaraft.direct.notices.Answer`, or empty for an empty query.
+    * SEND_COMMIT: there is no body. It requests a heartbeat from the leader.
     """
 
     RAFT = 1
@@ -90,7 +100,7 @@ class Method(enum.IntEnum):
     HOST_KEYS = 20
     INTRODUCE = 21
     SCRUB_MIRROR = 22
-    DIRECT = 23  # callers of 17 would use the lock file beside the database
+    DIRECT = 23  # not 17: older callers of 17 would use the database's lock file
     READ_AT = 30
     READ_AFTER = 31
     SEND_COMMIT = 32
@@ -112,9 +122,10 @@ class ReadResponse(msgspec.Struct, frozen=True, array_like=True):
     """Response to READ, whose body is an encoded `QueryRequest`: the leader's current state time, and the
     `QueryResult`.
 
-    `access_revision` rises with each change of access rules. Rules that were read at an earlier access revision may be
-    out of date. 0 means unknown: any rule that was read earlier may be out of date then. `access_changes` says what
-    has changed after the access revision of the request, as far as the member knows (`metaraft.protocol.iam.changes`).
+    `access_revision` increases with each change of access rules. Rules that were read at an earlier access revision may
+    be out of date. 0 means unknown, and any rule that was read earlier may be out of date then. `access_changes` lists
+    what has changed since the access revision in the request, as far as the member knows
+    (`metaraft.protocol.iam.changes`).
     """
 
     state_time_ms: int
@@ -131,21 +142,25 @@ class IndexResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BackupRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Body of BACKUP, a transfer: requests a backup of the member's database that includes entry `at_least`.
-    `metaraft.backup.backup_stream` has the format of the response."""
+    """Body of BACKUP, a streaming call that requests a backup of the member's database that includes the log entry
+    `at_least`. `metaraft.backup.backup_stream` has the format of the response."""
 
     at_least: int
 
 
 class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
-    """The message that a leader sends to its followers each second.
+    """The status message that a leader sends to its followers every second.
 
-    `safe_cut` is the log index up to which all members have acknowledged the entries. That stays true, so a late
-    message is harmless. `state_time_ms` is the leader's state time when it sent the message. `dispute` names members
-    whose rows differ. `need_snapshot` lists the slots whose next entry has been cut from the leader's log; their
-    members fetch a snapshot, from one of the current followers in `sources` or else from the leader. `retained` has,
-    for each slot that catches up by a snapshot, the index from which all members keep their logs for it. See
-    `metaraft.snapshot.log_retention` for `needed_from`, and `metaraft.server.slowdown` for `slowdown`.
+    * `safe_cut` is the log index up to which all members have acknowledged the entries. That fact stays true, so a late
+      message is harmless.
+    * `state_time_ms` is the leader's state time when it sent the message.
+    * `dispute` identifies members whose rows differ.
+    * `need_snapshot` lists the slots whose next entry has been truncated from the leader's log. Their members fetch a
+      snapshot from one of the up-to-date followers in `sources`, or otherwise from the leader.
+    * `retained` has, for each slot that catches up from a snapshot, the index from which all members keep their logs
+      for it.
+
+    See `metaraft.snapshot.log_retention` for `needed_from`, and `metaraft.server.slowdown` for `slowdown`.
     """
 
     term: int
@@ -160,17 +175,19 @@ class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
     commit: int = 0
 
     def sources_among(self, connected: Container[int]) -> list[int]:
-        """The followers to ask for a snapshot, of those that the member is connected to."""
+        """Return the slots of the followers that can provide a snapshot and are in `connected`."""
         return [slot for slot in self.sources if slot in connected and slot not in self.need_snapshot]
 
 
 class MemberReport(msgspec.Struct, frozen=True, array_like=True):
-    """Sent by a follower to the leader each second: its disk space, its wall clock for the clock skew alarm, the
-    highest feature level that its program knows, its newest hash points (`metaraft.storage.divergence`), its
-    incarnation, and whether its preallocated space is used up (`metaraft.journal.preallocation`).
+    """The report that a follower sends to the leader every second.
 
-    `log_bytes` counts only the log that the member cannot cut. `short_of_map` says that the space which it lacks is in
-    its LMDB map. A member that `is_behind` has much of its log yet to apply. One that `is_copying` makes a copy of its
+    It has the follower's disk space, its wall clock for the clock skew alarm, the highest feature level that its
+    release supports, its newest row hashes (`metaraft.storage.divergence`) and its incarnation. `room_used_up` means
+    that its preallocated space is exhausted (`metaraft.journal.preallocation`).
+
+    `log_bytes` counts only the log that the member cannot truncate. `short_of_map` means that the lack of space is in
+    its LMDB map. `is_behind` means that much of its log is not applied yet, and `is_copying` that it is copying its
     database.
     """
 
@@ -187,12 +204,12 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Body of SNAPSHOT_OFFER: requests a snapshot that goes beyond the entry `last_index`.
+    """Body of SNAPSHOT_OFFER: requests a Raft snapshot that is newer than the log entry `last_index`.
 
     The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the sender prepares the snapshot. With
     `takes_batches` the offer may be `IN_BATCHES`. Without `hash_first` the offer of an earlier release may be
     `UNHASHED`. `refused` is the `blake3` of the last offer, if that snapshot failed verification. The requester repeats
-    `refused` until the sender has received it, which then creates a new snapshot.
+    `refused` until the sender has received it and creates a new snapshot.
     """
 
     last_index: int
@@ -202,8 +219,8 @@ class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SnapshotPiece(msgspec.Struct, frozen=True, array_like=True):
-    """Body of SNAPSHOT_READ, whose response is the bytes, and of SNAPSHOT_DONE, whose response is empty. `blake3`
-    identifies the snapshot."""
+    """Identifies a byte range of a Raft snapshot, which `blake3` identifies. It is the body of SNAPSHOT_READ, whose
+    response is the bytes, and of SNAPSHOT_DONE, whose response is empty."""
 
     blake3: str
     offset: int = 0
@@ -228,7 +245,8 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     slow_sync_s: float = 0.0
     is_idle: bool = False
     is_large: bool = False
-    """Whether small objects should stay out of its database (`cluster.limits.LARGE_DATABASE_INLINE_BYTES`)."""
+    """Whether the member's database is so large that fewer objects should be stored inline
+    (`cluster.limits.LARGE_DATABASE_INLINE_BYTES`)."""
     may_be_fork: bool = False
     """Whether the member may be from a fork of the cluster. A client must not adopt its membership then."""
     is_asleep: bool = False
@@ -236,11 +254,13 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class History(msgspec.Struct, frozen=True, array_like=True):
-    """The body of HISTORY, and its response (`metaraft.server.peer_histories`).
+    """A summary of a member's Raft log, which members exchange to detect forks. It is the body and the response of
+    HISTORY (`metaraft.server.peer_histories`).
 
-    `committed` describes some committed entries, in order, and `end` the last entry of the log. All voters have once
-    had the entry `acknowledged`. `forks` has the slots in which the sender has found another history. With
-    `is_outvoted` the sender has found that it is the fork itself, and is about to end.
+    `committed` describes some committed entries, in order, and `end` describes the last entry of the log.
+    `acknowledged` is an entry that all voters have had at some time. `forks` lists the slots in which the sender has
+    found a different history. `is_outvoted` means that the sender has found itself to be the fork, and is about to
+    exit.
     """
 
     incarnation: str
@@ -252,13 +272,14 @@ class History(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def first_entry(self) -> int:
-        """Nothing is known about the entries before this one."""
+        """The first log entry that this summary describes, or 0. It has no information about earlier entries."""
         return self.committed[0].entry if self.committed else 0
 
 
 class Introduction(msgspec.Struct, frozen=True, array_like=True):
-    """Body of INTRODUCE: the address of the sender by its membership, and the index of that membership. An address that
-    no membership has yet comes with an index above all."""
+    """Body of INTRODUCE, by which a member announces its address to another member. `index` is the log index of the
+    membership that has this address. An address that is not in any membership yet is sent with an index higher than all
+    real indexes."""
 
     address: str
     index: int
@@ -266,7 +287,8 @@ class Introduction(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MoveLeader(msgspec.Struct, frozen=True, array_like=True):
-    """Body of MOVE_LEADER, whose response is empty and is sent once the leader is a follower."""
+    """Body of MOVE_LEADER, which transfers the leadership to the member in `slot`. The empty response is sent once the
+    old leader has become a follower."""
 
     slot: int
 
@@ -275,8 +297,11 @@ type MirrorState = Literal["current", "starting", "failed", "none", "off"]
 
 
 class Mended(msgspec.Struct, frozen=True):
-    """A member has rebuilt its files at `time_ms`, for a `cause`, from these `sources`. `doubt` says which changes it
-    may lack, and is empty if it provably has all. `is_copy`: its folder was copied while it ran."""
+    """The record that a member has rebuilt its damaged files from `sources` at `time_ms`.
+
+    `cause` is the reason for the repair. `doubt` describes the changes that the member may have lost, and is empty if
+    it provably has all. `is_copy` means that its folder was copied while it was running.
+    """
 
     time_ms: int
     cause: str
@@ -285,18 +310,22 @@ class Mended(msgspec.Struct, frozen=True):
     is_copy: bool = False
 
     def describe(self, member: str) -> str:
-        """What happened, as a sentence."""
-        whole = "it has all changes from before the copy" if self.is_copy else "no change was lost"
-        return f"{member} mended itself from {' and '.join(self.sources)} ({self.cause}); {self.doubt or whole}"
+        """Return a sentence for the operator that describes the repair."""
+        whole = (
+            "it has all changes that were made before its folder was copied" if self.is_copy else "no change was lost"
+        )
+        return f"{member} repaired its metadata from {' and '.join(self.sources)} ({self.cause}); {self.doubt or whole}"
 
 
 class MirrorStatus(msgspec.Struct, frozen=True):
-    """A member's mirror of the metadata on a data drive.
+    """The status of a member's mirror, the copy of the metadata that it keeps on a data drive.
 
-    In the state `none` the host has no data drive besides the member's own. `problem` says why there is no mirror, or
-    why it cannot be renewed. `building` is the disk that gets a new base. `ahead` lists the folders of mirrors that
-    have changes which the member has lost. The other fields describe a `current` mirror; `behind_s` is the age of the
-    oldest change that it may lack. A mirror that `shares_drive` with its member is lost together with that drive.
+    The state `none` means that the host has no data drive besides the member's own drive. `problem` is the reason why
+    there is no mirror, or why it cannot be renewed. `building` is the disk to which a new base copy is being written.
+    `ahead` lists the folders of mirrors that have changes which the member has lost.
+
+    The other fields describe a `current` mirror. `behind_s` is the age of the oldest change that the mirror may lack.
+    `shares_drive` means that the mirror is on the member's own drive, and would be lost with it.
     """
 
     state: MirrorState
@@ -312,32 +341,35 @@ class MirrorStatus(msgspec.Struct, frozen=True):
     shares_drive: bool = False
     mended: Mended | None = None
     awaited: tuple[str, ...] = ()
-    """The disks that cannot be read since a start, and may have a mirror that is ahead."""
+    """The disks that have been unreadable since the member started, and that may have a mirror with newer changes than
+    the member."""
     is_looking: bool = False
-    """Whether the member has yet to try some disk."""
+    """Whether the member is still checking its disks for mirrors."""
     is_missing: bool = False
-    """Whether the member should have a mirror, has read its drives, and is still to write one."""
+    """Whether the member has checked its drives and should have a mirror, but has not written one yet."""
     is_undecided: bool = False
-    """Whether a new disk of the host, which the member could not read yet, may be the place for a mirror."""
+    """Whether the host has a new disk that the member could not read yet, and that may be suitable for a mirror."""
 
     def fault(self, member: str) -> str:
-        """What is wrong, as a sentence; empty if nothing is."""
+        """Return a sentence for the operator that describes the problem with the mirror, or an empty string if there is
+        none."""
         if self.is_missing:
-            remedy = f"; it is writing one to {self.building}" if self.building else ""
+            remedy = f"; a mirror is being written to {self.building}" if self.building else ""
             return f"{member} has no mirror of the metadata yet{remedy}"
         if not self.problem or self.state not in ("current", "failed"):
             return ""
         what = "has no current mirror" if self.state == "failed" else "could not renew its mirror"
-        remedy = f"; it is writing a new one to {self.building}" if self.building else ""
+        remedy = f"; a new mirror is being written to {self.building}" if self.building else ""
         return f"{member} {what} of the metadata ({self.problem}){remedy}"
 
 
 class CatchUp(msgspec.Struct, frozen=True):
-    """How a member that lags catches up. It has yet to apply `entries`.
+    """The progress of a lagging member that is catching up. `entries` is the number of log entries that it has yet to
+    apply.
 
-    In the `step` "log" it gets and applies them. In the step "copy" it has `bytes_done` of the `bytes_total` of a
-    snapshot from the slot `source`, and in the step "check" it has verified this many. `failure` says why the last
-    snapshot failed.
+    In the `step` "log", the member receives and applies entries. In the step "copy", it has received `bytes_done` of
+    the `bytes_total` of a snapshot from the slot `source`. In the step "check", it has verified `bytes_done`. `failure`
+    is the reason why the last snapshot failed.
     """
 
     step: Literal["log", "copy", "check"]
@@ -348,15 +380,15 @@ class CatchUp(msgspec.Struct, frozen=True):
     failure: str = ""
 
     def describe(self, member: str, names: Mapping[int, str]) -> str:
-        """The state as a sentence. `names` has the members by slot."""
+        """Return a sentence for the operator that describes the progress. `names` maps slots to member names."""
         source, size = names.get(self.source, "another member"), human_bytes(self.bytes_total)
         if self.step == "log":
             return f"{member} is catching up from the log, and has {counted(self.entries, 'entry', 'entries')} left"
         percent = 100 * self.bytes_done // max(1, self.bytes_total)
         if self.step == "check":
-            what = f"is verifying the {size} of metadata that it has copied from {source}, and is at {percent} %"
+            what = f"is verifying the {size} of metadata that it has copied from {source} ({percent} % done)"
         elif self.bytes_total:
-            what = f"is copying the metadata from {source}, and has {percent} % of {size}"
+            what = f"is copying the metadata from {source}, and has received {percent} % of {size}"
         else:
             what = "is waiting for a copy of the metadata"
         return f"{member} {what}{self.failure and '; the last attempt failed: '}{self.failure}"
@@ -366,21 +398,22 @@ type CopyPurpose = Literal["another member", "a backup", "a mirror", "a compacti
 
 
 class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
-    """A copy that a member makes of its database, and how much of its present step is done."""
+    """The progress of a copy that a member is making of its database. `percent` applies to the current `step`."""
 
     purpose: CopyPurpose
     step: Literal["copy", "check", "send"]
     percent: int
 
     def describe(self, member: str) -> str:
-        """The state as a sentence."""
+        """Return a sentence for the operator that describes the progress."""
         verb = {"copy": "making", "check": "verifying", "send": "sending"}[self.step]
-        purpose = "a backup or a check" if self.purpose == "a backup" else self.purpose  # their requests are alike
-        return f"{member} is {verb} a copy of the metadata for {purpose}, and is at {self.percent} %"
+        purpose = "a backup or a check" if self.purpose == "a backup" else self.purpose  # both send the same request
+        return f"{member} is {verb} a copy of the metadata for {purpose} ({self.percent} % done)"
 
 
 class LogEnd(msgspec.Struct, frozen=True, array_like=True):
-    """The last entry in the log of an incarnation. See `metaraft.server.read_only` for `is_read_only`."""
+    """The term and index of the last entry in a member's Raft log. `metaraft.server.read_only` explains
+    `is_read_only`."""
 
     incarnation: str
     term: int
@@ -411,52 +444,55 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     since_ms: int = 0
     level: int = 0
     refusal: str = ""
-    """Why a leader refuses commands that need space, or why a follower has no room (LogFull, NoSpace); why the
-    member writes nothing (DriveReadOnly, DriveHangs); or empty."""
+    """An error code, or empty. It states why a leader refuses commands that need space or why a follower has no free
+    space (LogFull, NoSpace), or why the member cannot write at all (DriveReadOnly, DriveHangs)."""
     skew_ms: int = 0
-    """Difference between the leader's wall clock and that of the member that differs most."""
+    """The largest difference between the leader's wall clock and another member's wall clock."""
     error: str = ""
     compared: int = 0
-    """Newest index at which a majority is known to have equal rows."""
+    """The newest log index at which a majority of the members is known to have identical rows."""
     differing: dict[int, str] = {}
-    """Leader only, by slot: why a member's rows count as diverged."""
+    """For each diverged member, by slot, the reason why its rows count as diverged. Only the leader sets this."""
     rows: int = 0
     walk_rows: int = 0
-    """Rows that the running scrub has read."""
+    """The number of rows that the running scrub of the database has read."""
     walked_ms: int = 0
     """Wall clock time when the last complete scrub ended."""
     level_max: int = 0
-    """Leader only: the highest feature level that all members know; 0: not known."""
+    """The highest feature level that all members support, or 0 if unknown. Only the leader sets this."""
     drive: str = ""
-    """The drive that holds the member's folder (`cluster.volumes`); empty: not known."""
+    """The drive that holds the member's folder (`cluster.volumes`), or empty if unknown."""
     is_learner: bool = False
-    """By its own log, the member has no vote."""
+    """Whether the member is a non-voting learner, according to its own log."""
     membership_index: int = 0
-    """The index of the membership that the member has applied."""
+    """The log index of the newest membership change that the member has applied."""
     mirror: MirrorStatus | None = None
-    """None from a release without mirrors."""
+    """The status of the member's mirror, or None if the member runs a release without mirrors."""
     shortage: str | None = None
-    """Why this member itself has no room, with the remedy; empty if it has. None from an earlier release."""
+    """A message that explains why this member is out of space and how to fix it. It is empty if the member has free
+    space, and None if the member runs an earlier release."""
     sync_s: float = 0.0
-    """How long a sync of its disk usually takes; 0: not known."""
+    """How long an fsync on the member's disk usually takes, or 0 if unknown."""
     catch_up: CatchUp | None = None
     database_bytes: int = 0
-    """The part of the map that rows fill."""
+    """The number of bytes of the LMDB map that rows occupy."""
     map_bytes: int = 0
-    """The LMDB map that the process has; 0 from an earlier release."""
+    """The size of the member's LMDB map, which is the maximum size of its database. An earlier release reports 0."""
     log_end: LogEnd | None = None
     processor_s: float = 0.0
     drive_s: float = 0.0
-    """The parts of `sync_s` (`cluster.waits.UsualSync`); 0 from an earlier release."""
+    """The part of `sync_s` that is spent waiting for the drive; `processor_s` is the part spent waiting for a CPU
+    (`cluster.waits.UsualSync`). An earlier release reports 0."""
     page_s: float = 0.0
-    """How long a page takes that is not cached; 0 unless the database is large and has recently needed some."""
+    """How long it takes to read a database page that is not cached. It is 0 unless the database is large and has
+    recently read such pages."""
     forks: tuple[int, ...] = ()
-    """The slots that had another history than this member when it last heard of them."""
+    """The slots of the members whose Raft log had forked from this member's log at their last contact."""
     is_set_back: bool = False
-    """Whether the member has lost entries that it had acknowledged, and has not got them again."""
+    """Whether the member has lost log entries that it had acknowledged, and has not received them again."""
     copies: tuple[CopyProgress, ...] = ()
     walk_s: float = 0.0
-    """How long a whole scrub takes, with its rests; 0: not known."""
+    """How long a complete scrub of the database takes, including its pauses, or 0 if unknown."""
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -26,13 +26,13 @@ from metaraft.protocol.originals import NULL, REVISION_DIGITS, revision_in, vers
 from metaraft.protocol.replication import Delivery, Replicas, VersionOrigin
 
 DEFAULT_SPACE = 1
-"""The only space that exists so far."""
+"""The id of the cluster's only space. A space is the set of buckets and chunks that share one sequence of revisions."""
 
 DEFAULT_BUCKET = "default"
 
 STEWARD_LEASE_MS = 10_000
-"""A steward that has not renewed its lease for this long, in state time, may be replaced (a change of leader
-takes less)."""
+"""The duration of the steward's lease, in state time. A steward that has not renewed its lease for this long may be
+replaced. The value is longer than a change of the leader takes."""
 
 type ChecksumType = Literal["FULL_OBJECT", "COMPOSITE"]
 type ChecksumAlgorithm = Literal[
@@ -44,11 +44,12 @@ ADDED_ALGORITHMS = {"SHA512": 2, "XXHASH64": 2, "XXHASH3": 2, "XXHASH128": 2}
 
 
 COPIES_MAX = 15
-"""The most replicas that a chunk may have (nobody needs more)."""
+"""The maximum number of replicas of a chunk. No practical setup needs more."""
 
 
 class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", repr_omit_defaults=True):
-    """Scheme with n full replicas on distinct disks of a pool; W = n // 2 + 1 of them acknowledge a write."""
+    """The redundancy scheme that stores n full replicas on distinct disks of a pool. A write needs W = n // 2 + 1
+    acknowledgements."""
 
     n: int
     pool: int = 0
@@ -61,17 +62,18 @@ class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", rep
 
     @property
     def per_drive(self) -> int:
-        """The most files of a chunk that belong on one drive."""
+        """The maximum number of replicas of one chunk that should be placed on the same drive."""
         return 1
 
     @property
     def write_quorum(self) -> int:
-        """Disks that must have fsynced a chunk before it may be referenced."""
+        """The number of disks that must have fsynced a chunk before an object may reference it."""
         return self.n // 2 + 1
 
 
 class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit_defaults=True):
-    """Scheme with k data fragments and m parity fragments on disks of a pool, of which any k restore a chunk."""
+    """The erasure coding scheme that stores k data fragments and m parity fragments on the disks of a pool. Any k
+    fragments can reconstruct the chunk."""
 
     k: int
     m: int
@@ -89,27 +91,30 @@ class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit
 
     @property
     def write_quorum(self) -> int:
-        """The fewest disks on which a stripe can be durable: each of two has k fragments."""
+        """The minimum number of disks on which an erasure-coded chunk can be durable: two disks with k fragments
+        each."""
         return 2
 
 
 type Scheme = Replicated | Coded
 
 CODING_LEVEL = 3
-"""The feature level that introduced coded schemes."""
+"""The feature level that introduced erasure coding."""
 
 POOLS = range(64)
-"""The pools that a row's key can name. Pool 0 has the disks that belong to no storage class."""
+"""The range of disk pool numbers that a row key can encode. Pool 0 has the disks that belong to no storage class."""
 
 FRAGMENTS_MAX = 16
-"""The most fragments of a stripe. The acknowledgements of a 5 GiB object then fill most of a command."""
+"""The maximum number of fragments of an erasure-coded chunk. With this many, the acknowledgements for a 5 GiB object
+fill most of a command."""
 
 CODED_BYTES_MIN = MIB
-"""Smaller parts keep replicas, because each fragment costs a file, a sync and a row."""
+"""The minimum size of a part for erasure coding. Smaller parts are replicated, because each fragment costs a file, a
+sync and a row."""
 
 
 def invalid_coding(scheme: Coded) -> str | None:
-    """Why no cluster can have this scheme, or None."""
+    """Return the reason why an erasure coding scheme is invalid in any cluster, or None if it is valid."""
     if scheme.k >= 2 and 1 <= scheme.m <= scheme.k and scheme.disks <= FRAGMENTS_MAX:
         return None
     rule = f"at least 2 data fragments, 1 to as many parity fragments, and at most {FRAGMENTS_MAX} together"
@@ -117,7 +122,7 @@ def invalid_coding(scheme: Coded) -> str | None:
 
 
 def is_storable(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
-    """Whether rows can have this scheme at a feature level."""
+    """Return whether the scheme is valid in metadata rows at the given feature level."""
     if scheme.pool not in POOLS:
         return False
     if isinstance(scheme, Coded):
@@ -126,7 +131,8 @@ def is_storable(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
 
 
 def scheme_for(scheme: Scheme, part_bytes: int) -> Scheme:
-    """How a part of this size is stored where `scheme` is set. Small parts survive the loss of as many disks."""
+    """Return the scheme that is actually used for a part of `part_bytes` when `scheme` is configured. Parts that are
+    too small for erasure coding get enough replicas to survive the loss of the same number of disks."""
     if isinstance(scheme, Coded) and part_bytes < CODED_BYTES_MIN:
         return Replicated(scheme.m + 1, scheme.pool)
     return scheme
@@ -141,7 +147,8 @@ class StorageClass(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class DefinedClass(msgspec.Struct, frozen=True, array_like=True):
-    """A CLASS row: the class, the size and number of its versions, and the number of its uploads."""
+    """A defined storage class with its usage (a CLASS row): the total size and number of its versions, and the number
+    of its uploads."""
 
     storage_class: StorageClass
     bytes: int = 0
@@ -150,18 +157,19 @@ class DefinedClass(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One checksum of a part or version: raw digest bytes, and what they cover. The value is empty if it is
-    stored only in a seal."""
+    """One checksum of a part or version. `value` is the raw digest, or empty if the digest is stored only in encrypted
+    form. `type` states whether it covers the full object or is composed of part checksums."""
 
     value: bytes
     type: ChecksumType = "FULL_OBJECT"
 
 
 class ChunkRef(msgspec.Struct, frozen=True, array_like=True):
-    """`length` bytes of a chunk's content, starting at `offset`.
+    """A reference to `length` bytes of a chunk's content, starting at `offset`.
 
-    `stored` is the length of the whole chunk, or its frames if it is compressed. The frames are no added field, which
-    an older program would ignore: that program must fail to decode the reference, or it would take frames for content.
+    `stored` is the length of the entire chunk, or its frame index if the chunk is compressed. The frame index is
+    deliberately not a separate new field, which an older release would ignore. An older release must fail to decode the
+    reference, or it would return compressed bytes as content.
     """
 
     chunk_id: bytes
@@ -175,23 +183,27 @@ class ChunkRef(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def chunk_bytes(self) -> int:
-        """The length of the whole chunk as it is stored."""
+        """The stored length of the entire chunk, after compression."""
         return self.stored if isinstance(self.stored, int) else self.stored.chunk_bytes
 
     @property
     def content_bytes(self) -> int:
-        """The length of the whole chunk's content."""
+        """The uncompressed length of the entire chunk."""
         return self.stored if isinstance(self.stored, int) else self.stored.content_bytes
 
     @property
     def saved_bytes(self) -> int:
-        """Its share of what compression saves in the chunk. It is rounded up, and so is 0 only without frames."""
+        """This reference's share of the bytes that compression saves in the chunk. It is rounded up, so it is 0 only if
+        the chunk is not compressed."""
         return self.length - self.length * self.chunk_bytes // self.content_bytes
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
-    """A range of an object's bytes with its own digests. If it is encrypted, `seal` has its key. `compressed` says that
-    all its chunks went through the compressor, which may have left them as they were."""
+    """A contiguous range of an object's bytes, with its own digests.
+
+    `seal` has the wrapped key of an encrypted part. `compressed` means that all its chunks went through the compressor,
+    which may have left them uncompressed.
+    """
 
     size: int
     md5: bytes
@@ -205,12 +217,13 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def saved_bytes(self) -> int:
-        """What compression saves in each replica."""
+        """The number of bytes that compression saves in each replica of this part."""
         return sum([ref.saved_bytes for ref in self.chunks if not isinstance(ref.stored, int)])
 
 
 class Inline(msgspec.Struct, frozen=True, array_like=True, tag="inline"):
-    """An object small enough to be stored in its version row. If it is encrypted, `seal` has its key."""
+    """The body of an object that is small enough to be stored in its version row. `seal` has the wrapped key if the
+    data is encrypted."""
 
     data: bytes
     seal: bytes = b""
@@ -219,7 +232,7 @@ class Inline(msgspec.Struct, frozen=True, array_like=True, tag="inline"):
 
 
 class Parts(msgspec.Struct, frozen=True, array_like=True, tag="parts"):
-    """An object stored in chunks."""
+    """The body of an object whose data is stored in chunks, as a list of parts."""
 
     parts: tuple[Part, ...]
 
@@ -237,14 +250,18 @@ class DeleteMarker(msgspec.Struct, frozen=True, array_like=True, tag="delete_mar
 
 
 def pack_parts(parts: Sequence[tuple[int, int]]) -> bytes:
-    """The numbers and sizes of parts in the form that the key of an encrypted object authenticates."""
+    """Serialize the numbers and sizes of parts into the byte string that is authenticated with the key of an encrypted
+    object."""
     return len(parts).to_bytes(4) + b"".join(starmap(struct.Struct(">IQ").pack, parts))
 
 
 class Assembled(msgspec.Struct, frozen=True, array_like=True, dict=True, tag="assembled"):
-    """An object that was completed from an upload. Its parts stay in rows of their own, under the upload's id. `parts`
-    has the number and size of each part in order, which is enough to find the part for an offset. It is `compressed`
-    if all its parts are, and `saved_bytes` is the sum over them."""
+    """The body of an object that was completed from a multipart upload.
+
+    The parts stay in their own rows, under the upload's id. `parts` has the number and size of each part in order,
+    which is enough to find the part for an offset. `compressed` means that all parts are compressed, and `saved_bytes`
+    is the sum over the parts.
+    """
 
     upload_id: bytes
     parts: tuple[tuple[int, int], ...]
@@ -255,28 +272,28 @@ class Assembled(msgspec.Struct, frozen=True, array_like=True, dict=True, tag="as
 
     @classmethod
     def of(cls, upload_id: bytes, heads: "list[PartHead]") -> Self:
-        """The body that has these parts."""
+        """Build the body of a completed upload from the heads of its parts."""
         parts = tuple((head.number, head.size) for head in heads)
         return cls(upload_id, parts, all(head.compressed for head in heads), sum(head.saved_bytes for head in heads))
 
     @cached_property
     def starts(self) -> list[int]:
-        """The offset of each part in the object, and then the size of the object."""
+        """The offset of each part in the object, followed by the size of the object."""
         return [*accumulate(map(itemgetter(1), self.parts), initial=0)]
 
     @cached_property
     def packed_parts(self) -> bytes:
-        """`pack_parts` of its parts."""
+        """The numbers and sizes of the parts, serialized by `pack_parts`."""
         return pack_parts(self.parts)
 
     def places(self, start: int, stop: int) -> range:
-        """The positions in `parts` from the first to the last part that has one of the bytes [start, stop)."""
+        """Return the indexes in `parts` of the parts that overlap the byte range [start, stop)."""
         starts = self.starts
         stop = min(stop, starts[-1])
         return range(bisect_right(starts, start) - 1, bisect_left(starts, stop)) if start < stop else range(0)
 
     def place_of(self, number: int) -> int | None:
-        """The position in `parts` of the part with this number."""
+        """Return the index in `parts` of the part with this part number, or None if there is no such part."""
         place = bisect_left(self.parts, (number,))
         return place if place < len(self.parts) and self.parts[place][0] == number else None
 
@@ -313,14 +330,17 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     replicas: Replicas | None = None
     storage_class: StorageClass | None = None
     restored_until_ms: int = 0
-    """The end of its latest restore from an archive, which may have passed."""
+    """The time at which the latest restore of this archived version expires. It may be in the past."""
     ended: int = 0
-    """In a PAST row, the revision at which it was replaced or deleted."""
+    """For a version that only snapshots or the history retain (a PAST row), the revision at which it was replaced or
+    deleted."""
     stored_id: str = ""
     arrived_ms: int = 0
-    """The date of the commit, if `created_ms` is the date of an original."""
+    """The time at which this cluster committed the version. It is set only if `created_ms` was copied from another
+    store."""
     has_given_etag: bool = False
-    """Whether the ETag is an original's and differs from the computed ETag. It then says nothing about the content."""
+    """Whether the ETag was copied from another store and differs from the computed ETag. Such an ETag cannot be used to
+    verify the content."""
 
     added: ClassVar = {
         "acl": 2,
@@ -337,12 +357,12 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def written_ms(self) -> int:
-        """The date at which this cluster stored the version."""
+        """The time at which this cluster stored the version."""
         return self.arrived_ms or self.created_ms
 
     @property
     def saved_bytes(self) -> int:
-        """What compression saves in each replica."""
+        """The number of bytes that compression saves in each replica of this version."""
         return self.body.saved_bytes if isinstance(self.body, (Parts, Assembled)) else 0
 
     @property
@@ -355,31 +375,35 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def origin(self) -> VersionOrigin:
-        """What identifies the version in all clusters. The source is empty unless the version is a replica."""
+        """The identity of this version across all clusters that replicate it. The origin's `source` is empty unless the
+        version was replicated from another cluster."""
         return VersionOrigin("", self.revision, self.written_ms) if self.replicas is None else self.replicas.origin
 
     def delivery(self, link: int) -> Delivery | None:
-        """Its state on a link of replication, if it is meant for that link."""
+        """Return the version's replication state on a link, or None if the version is not replicated over that link."""
         return None if self.replicas is None else self.replicas.on(link)
 
 
 class Which(msgspec.Struct, frozen=True, array_like=True):
-    """Names one version of a key by its `version_id`, or without an id by its revision. The revision None names the
-    key's null version."""
+    """Selects one version of a key by its `version_id`, or by its `revision` if no id is given. A `revision` of None
+    selects the key's null version."""
 
     revision: int | None = None
     version_id: str = ""
 
-    # Below level 5 each id is a revision. So a program that drops the id finds the same version by `revision`.
+    # Below level 5, every version id is a revision. So an older release that ignores `version_id` finds the same
+    # version by `revision`.
     added: ClassVar = {"version_id": 1}
 
     @classmethod
     def of(cls, text: str) -> Self:
-        """The version with an id. No version has the revision 0."""
+        """Build the selector for a version id. An id that cannot contain a revision gets the revision 0, which no
+        version has."""
         return cls() if text == NULL else cls(revision_in(text) if len(text) == REVISION_DIGITS else 0, text)
 
     def names(self, revision: int, null: bool, stored_id: str) -> bool:
-        """Whether a version at a possible revision is the named one. A null version cannot be named by its revision."""
+        """Return whether this selector's id matches a version that was found by its revision. A null version cannot be
+        selected by its revision."""
         return not null and self.version_id in ("", version_id(revision, null, stored_id))
 
 
@@ -409,8 +433,8 @@ class Upload(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PartHead(msgspec.Struct, frozen=True, array_like=True):
-    """Everything about a part of an upload, or of the object completed from it, except its chunks. `etag` has no
-    quotes. `references` is the number of its chunk references."""
+    """All attributes of a multipart upload's part except its chunk references. Also used for the parts of the completed
+    object. `etag` has no quotes. `references` is the number of its chunk references."""
 
     number: int
     created_ms: int
@@ -452,28 +476,28 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     versioning: Versioning = "off"
     region: str = ""
     lifecycle: int = 0
-    """The revision at which its lifecycle rules were set, or 0 if it has none."""
+    """The revision at which the bucket's lifecycle rules were set, or 0 if it has none."""
     lock: BucketLock | None = None
-    """None if object lock is not enabled."""
+    """The bucket's object lock configuration, or None if object lock is not enabled."""
     limited: bool = False
-    """Whether a quota may apply to it: its own, or its owner's."""
+    """Whether a quota may apply to the bucket: its own quota, or its owner's."""
     encryption: BucketEncryption | None = None
     feed: bool = False
-    """Whether its change feed is on."""
+    """Whether the bucket's change feed is on."""
     replication: tuple[int, ...] = ()
-    """The ids of its links to the targets that it is replicated to."""
+    """The ids of the bucket's replication links, one for each target."""
     encrypts_existing: bool = False
-    """Whether the steward encrypts its plain versions as `encryption` says."""
+    """Whether the steward encrypts the bucket's existing unencrypted versions with its default `encryption`."""
     cache_control: str = ""
-    """The Cache-Control of its public objects that have none."""
+    """The default Cache-Control header for the bucket's public objects that do not have their own."""
     edge_responses: bool = False
-    """Whether edges may answer public reads without the origin."""
+    """Whether edge caches may serve public reads of the bucket without contacting the origin."""
     snapshot: int = 0
-    """The revision of its newest snapshot, or 0 if it has none."""
+    """The revision of the bucket's newest snapshot, or 0 if it has none."""
     history_ms: int = 0
-    """The length of the history in which it keeps every state, or 0 if the history is off."""
+    """How long the bucket's history keeps every past state, or 0 if the history is off."""
     busy: tuple[str, ...] = ()
-    """The prefixes whose keys only a running job may change."""
+    """The key prefixes that a running job has locked against other writes."""
     compression: Compression = NO_COMPRESSION
     rates: Rates | None = None
 
@@ -497,7 +521,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):
-    """Exact counters, updated in the same transaction as the objects."""
+    """The total size and number of stored objects. The counters are exact, because they are updated in the same
+    transaction as the objects."""
 
     bytes: int = 0
     objects: int = 0
@@ -507,13 +532,13 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
     """A registered disk. `disk_id` is 16 random bytes, generated when the disk was prepared.
 
     A disk whose `state` is `draining` gets no new chunks, and the steward moves its replicas to other disks. `address`
-    is the address of the daemon, for a node that the configuration does not name. `down_since_ms` is the state time
+    is the address of the daemon, for a node that the configuration does not list. `down_since_ms` is the state time
     since which the daemon has not responded, if the steward has found the daemon down.
 
     If `seat` is not empty, placement hashes the seat instead of the id. The seat is the id of the first disk in a chain
-    of replacements, so a replacement gets the same chunks as the disk that it replaces. `pool` is that of its
-    storage class. `capacity` is in bytes, 0 for the whole drive, and None if it was never recorded. Disks of a zone
-    with an equal `drive` share a drive, unless that label is empty.
+    of replacements, so a replacement gets the same chunks as the disk that it replaces. `pool` is the pool number of
+    the disk's storage class. `capacity` is in bytes, 0 for the entire drive, and None if it was never recorded. Disks
+    of a zone that have the same non-empty `drive` label share a drive.
     """
 
     disk_id: bytes
@@ -534,10 +559,10 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
 class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
     """The number of referenced chunks that have fewer replicas than their scheme requires.
 
-    The row is created at the revision `since`, by the replacement of a disk or by a first count, and stays until a
-    count finds no such chunk. `chunks` is None until the chunks are counted. `lost` counts the chunks without any
-    replica. `grown` is the newest revision at which chunks got a scheme with more replicas than they had; a count that
-    began earlier does not cover these chunks.
+    The row is created at the revision `since`, by the replacement of a disk or by the first replica scan that finds
+    such chunks. It stays until a scan finds none. `chunks` is None until a scan has counted the chunks. `lost` counts
+    the chunks without any replica. `grown` is the newest revision at which chunks got a scheme with more replicas than
+    they had; a scan that started earlier does not cover these chunks.
     """
 
     since: int
@@ -547,19 +572,21 @@ class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
 
 
 COUNTS_LEVEL = 6
-"""The feature level from which the duration of a count is stored, and a count can be limited to some disks."""
+"""The feature level from which the duration of a replica scan is stored, and a replica scan can be limited to some
+disks."""
 
 
 class Scan(msgspec.Struct, frozen=True, array_like=True):
-    """One run of the stewards over chunk rows, in one `step` of a repair.
+    """The parameters of one pass of the stewards over the chunk rows, in one `step` of a repair.
 
-    * `chunks` selects all chunks, the chunks whose rows name too few disks, or the chunks on draining disks.
-    * `places_all` asks for the placement of each chunk.
-    * `spare_max` leaves out the chunks that may still lose more files than this.
-    * `after_second_failure` puts the chunks first that lack two files or more.
+    * `chunks` selects all chunks, the under-replicated chunks (`short`), or the chunks on draining disks.
+    * `places_all` requests that the placement of every chunk is computed.
+    * `spare_max` excludes the chunks that can still survive the loss of more than this many files.
+    * `after_second_failure` gives priority to the chunks that lack two or more files.
     * `number` is the revision at which the scan was divided among the stewards.
-    * `failures` counts the disks that were absent or removed when the scan began.
-    * `disks` limits a count to the files on these disks. Such a count only finds out whether any of them is missing.
+    * `failures` counts the disks that were absent or removed when the scan started.
+    * `disks` limits a replica scan to the files on these disks. Such a scan only determines whether any file is
+      missing.
     """
 
     step: Literal["counting", "restoring", "moving"]
@@ -578,22 +605,23 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     """The steward's progress in restoring replicas and moving them to their disks.
 
     * `disks` identifies the set of disks, with their weights and states, that this progress applies to.
-    * `step` is the current step, or `done` if no work is left for these disks.
+    * `step` is the current step, or `done` if no work is left for these disks. `counting` is the replica scan.
     * `cursor` is the position at which the next steward continues the step.
-    * `checked` counts the chunks that this step has examined, out of `chunks`. That number is 0 until the chunks are
-      counted, and `left`, `draining` and `fragile` are estimates meanwhile.
+    * `checked` counts the chunks that this step has examined, out of `chunks`. `chunks` is 0 until the replica scan has
+      finished, and `left`, `draining` and `fragile` are estimates until then.
     * `made` and `made_bytes` count the replicas created since `started_ms`.
-    * `left` and `left_bytes` count the replicas that are still to be created. Replicas without bytes mean that the
-      repair has used up its estimate, so the rest is unknown until the next count.
+    * `left` and `left_bytes` count the replicas that are still to be created. If only `left_bytes` is 0, the repair has
+      exceeded its estimate, and the remainder is unknown until the next replica scan.
     * `draining` has the number of chunks that each draining disk still holds.
     * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
-    * `crowded` is the number of chunks whose replicas shared a host or a drive at the last count.
-    * `fragile` is the number of readable stripes that would not have survived the loss of a zone at the last count.
-    * `scan` is what all stewards are to do in their slices.
-    * `unanswered` names the running daemons that did not answer in time, and so left the last count incomplete.
-    * `count_ms` is how long the last uninterrupted count of all chunks has taken.
+    * `crowded` is the number of chunks whose replicas shared a host or a drive at the last replica scan.
+    * `fragile` is the number of readable stripes that would not have survived the loss of a zone at the last replica
+      scan.
+    * `scan` is the work that all stewards must do in their slices.
+    * `unanswered` lists the running daemons that did not respond in time, and so left the last replica scan incomplete.
+    * `count_ms` is the duration of the last uninterrupted replica scan of all chunks.
 
-    A count of some disks leaves the step `done` and `changed_ms` as they are.
+    A replica scan of only some disks leaves the step `done` and `changed_ms` unchanged.
     """
 
     disks: bytes
@@ -637,7 +665,8 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Stripe(msgspec.Struct, frozen=True, array_like=True):
-    """A STRIPE row: the chunk's length, its number of references, and the ids of its fragments in order."""
+    """The metadata row of an erasure-coded chunk: the chunk's length, its reference count, and the ids of its fragments
+    in order."""
 
     size: int
     count: int

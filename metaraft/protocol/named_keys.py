@@ -1,6 +1,7 @@
-"""The values of named keys, which wrap the keys of encrypted objects. `metaraft.state.named_keys` has the rules.
+"""Data types for named encryption keys, which wrap the keys of encrypted objects. `metaraft.state.named_keys` has the
+rules.
 
-Members store these values and never see an unsealed key.
+Members only store these values, and never see a key in plain text.
 """
 
 import re
@@ -8,23 +9,25 @@ import re
 import msgspec
 
 DEFAULT_KEY = "default"
-"""The key of SSE-S3, and of an SSE-KMS request that names none. Its first use creates it. It is held by the
-cluster, and can be neither disabled nor removed."""
+"""The name of the key that SSE-S3 uses, and SSE-KMS if a request specifies no key. The key is created on first use and
+stored in the cluster. It cannot be disabled or removed."""
 
 KEY_ID = re.compile(r"[0-9a-f]{32}")
-"""The permanent id of a key. It is random, so a later key of the same name has another one."""
+"""The syntax of a named key's permanent id. The id is random, so a later key with the same name has a different id."""
 
 EVERYBODY = "*"
-"""Among the users of a key: whoever may read or write the object."""
+"""The wildcard in a named key's list of users. It allows the key to be used by anyone who may read or write the
+object."""
 
 
 def invalid_name(name: str) -> str:
-    """The message for a name that does not match `KEY_NAME`."""
+    """Return the error message for a key name that does not match `KEY_NAME`."""
     return f"a key's name has up to 128 letters and digits, and '.', '_' or '-' after the first, unlike {name[:200]!r}"
 
 
 class WrappedKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A key that is `sealed` by a version of the named key `name`, or by a client's key if `name` is empty."""
+    """An encrypted object key. `sealed` is encrypted with a version of the named key `name`, or with the client's own
+    key (SSE-C) if `name` is empty."""
 
     sealed: bytes
     name: str = ""
@@ -33,14 +36,15 @@ class WrappedKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class KeyVersion(msgspec.Struct, frozen=True, array_like=True):
-    """One version of a named key. `sealed` has its 32 bytes under the cluster key, and is empty for a key in Vault."""
+    """One version of a named key. `sealed` is its 32-byte secret, encrypted with the cluster key. It is empty for a key
+    in Vault."""
 
     number: int
     sealed: bytes = b""
 
 
 class VaultKey(msgspec.Struct, frozen=True, array_like=True):
-    """A key in the transit engine of Vault or OpenBao. `sealed` has the credentials under the cluster key."""
+    """A key in the transit engine of Vault or OpenBao. `sealed` is the credentials, encrypted with the cluster key."""
 
     url: str
     mount: str
@@ -50,10 +54,10 @@ class VaultKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NamedKey(msgspec.Struct, frozen=True, array_like=True):
-    """A named key. The first of its `versions` is the newest, and wraps new object keys.
+    """A named encryption key. The first of its `versions` is the newest, and wraps new object keys.
 
-    `users` has the canonical ids of the users that may use the key without a policy. The newest version was
-    added at `rotated_ms`, which is 0 for the first.
+    `users` has the canonical ids of the users that may use the key without a policy. `rotated_ms` is the time at which
+    the newest version was added, or 0 if the key was never rotated.
     """
 
     name: str
@@ -66,7 +70,7 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
     rotated_ms: int = 0
 
     def version_of(self, wrapped: WrappedKey) -> KeyVersion | None:
-        """The version that has wrapped a key, if it is one of this key."""
+        """Return the version of this named key that wrapped `wrapped`, or None if no version of this key did."""
         if wrapped.key_id == self.key_id:
             for version in self.versions:
                 if version.number == wrapped.version:
@@ -75,10 +79,10 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one version of a named key has wrapped: the keys of this many object `versions` and `uploads`.
+    """Counts the object `versions` and `uploads` whose keys are wrapped by one version of a named key.
 
-    `held` of these object versions have a legal hold, and `retained` have a retention. No retention ends after
-    `until_ms`.
+    `held` counts the object versions with a legal hold, and `retained` counts those with a retention. No retention
+    lasts beyond `until_ms`.
     """
 
     key_id: str
@@ -91,5 +95,5 @@ class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def total(self) -> int:
-        """Versions and uploads."""
+        """The total number of object versions and uploads that use this key version."""
         return self.versions + self.uploads

@@ -1,4 +1,4 @@
-"""Makes the ids of new versions from level 5 on (`metaraft.protocol.originals`). Pure."""
+"""Generates the ids of new object versions from feature level 5 on (see `metaraft.protocol.originals`). Does no I/O."""
 
 from functools import lru_cache
 
@@ -9,17 +9,19 @@ from metaraft.protocol.originals import revision_in
 
 
 def new_id(bucket: Bucket, revision: int) -> str:
-    """The id of a version that is given none."""
+    """Return the id for a new version whose writer supplies none: the revision in hex, followed by digits that identify
+    the bucket."""
     return revision.to_bytes(8).hex() + _bucket_digits(bucket.bucket_id, bucket.created_ms)
 
 
 @lru_cache(maxsize=256)
 def _bucket_digits(bucket_id: int, created_ms: int) -> str:
-    """No row has the id of the cluster, so the millisecond of a bucket's creation tells clusters apart."""
+    """Return 16 hex digits that identify a bucket across clusters. No row has the cluster's id, so the bucket's
+    creation time serves to distinguish clusters."""
     return blake3(f"{bucket_id}/{created_ms}".encode()).hexdigest(8)
 
 
 def own_revision(bucket: Bucket, version_id: str) -> int:
-    """The revision for which `new_id` returns this id, or 0."""
+    """Return the revision that a version id encodes if `new_id` generated the id for this bucket, or 0 otherwise."""
     revision = revision_in(version_id)
     return revision if version_id == new_id(bucket, revision) else 0

@@ -1,7 +1,8 @@
-"""The files that all hosts share, and what each host has done with them. Members below level 3 lack them.
+"""Data types for the files that all hosts share, and for each host's progress in applying them. They require feature
+level 3.
 
-A client reads the registry or the shared files, changes them, and commits the whole with the next revision. Members
-cannot read the shared files.
+A client reads the registry or the shared files, modifies them, and commits the complete value with the next revision.
+The shared files are encrypted, so members cannot read them.
 """
 
 import msgspec
@@ -10,10 +11,11 @@ NODE_KEYS_LEVEL = 3
 
 
 class SharedFiles(msgspec.Struct, frozen=True, array_like=True):
-    """What all hosts need. `versions` has, by the name of each item, the revision at which it last changed.
+    """The encrypted files that all hosts share. `versions` maps the name of each item to the revision at which it last
+    changed.
 
-    `sealed` has the items under a key that is new at each revision. `wrapped` has that key for each recipient, by the
-    recipient's public key.
+    `sealed` has the items, encrypted with a key that is new at each revision. `wrapped` maps each recipient's public
+    key to that key, encrypted for the recipient.
     """
 
     revision: int = 0
@@ -23,11 +25,12 @@ class SharedFiles(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HostState(msgspec.Struct, frozen=True, array_like=True):
-    """What the host with the public key `recipient` has done with the shared files.
+    """A host's report of which shared files it has applied. `recipient` is the host's public key.
 
-    `versions` are those that it has applied. `differing` names the items that were changed on the host afterwards.
-    `problem` says why it cannot apply an item. `needs_restart`: some of its processes use earlier settings.
-    `foreign_keys` names the nodes of other hosts whose private keys it has.
+    `versions` has the versions of the items that the host has applied. `differing` lists the items that were changed on
+    the host afterwards. `problem` is the reason why it cannot apply an item. `needs_restart` means that some of its
+    processes still use earlier settings. `foreign_keys` lists the nodes of other hosts whose private keys this host
+    has.
     """
 
     recipient: bytes

@@ -1,11 +1,11 @@
-"""The ids of versions, and what a copy keeps of its original in another store. Pure.
+"""Object version ids, and the attributes that a copied version keeps from its original in another store. Does no I/O.
 
 | a version that | has the id |
 |---|---|
 | was written while versioning was not enabled | `null` |
 | was written below level 5 | its revision in 16 hex digits |
-| was written from level 5 on | these digits, and 16 more that tell its bucket from the buckets of all clusters |
-| an import or replication wrote with an `Original` | of that original, which is called a **given** id |
+| was written from level 5 on | those digits, and 16 more that identify its bucket across all clusters |
+| an import or replication wrote with an `Original` | the id of that original, which is called a **given** id |
 
 Only the last two kinds are stored, in a field `stored_id`. No two versions of a key have the same id. The revision
 orders the versions of a key, whatever their ids and dates are.
@@ -22,19 +22,21 @@ NULL = "null"
 REVISION_DIGITS = 16
 
 DATE_MS_MAX = 253_402_300_799_999
-"""The end of the year 9999."""
+"""The latest date that a version may have: the end of the year 9999."""
 
-# These characters need no escaping in XML, JSON or a header. The lengths are chosen: ids of other stores have 16 to
-# some 100 characters, and a shorter text is more likely a client's mistake.
+# These characters need no escaping in XML, JSON or a header. Version ids of other stores have 16 to about 100
+# characters, and a shorter id is more likely a client's mistake.
 _ID = re.compile(r"[\w.~:+/=-]{16,200}", re.ASCII)
 _ETAG = re.compile(r"[\w.~:+/=-]{0,128}", re.ASCII)
 _REVISION = re.compile(r"[0-9a-f]{16}")
 
 
 class Original(msgspec.Struct, frozen=True, array_like=True):
-    """The id, date and ETag that a new version gets. An empty id or ETag is made as for any other version.
+    """The id, date and ETag that a new version keeps from its original in another store. An empty id or ETag is
+    generated as usual.
 
-    `is_sent_anew` marks a replica that must become the newest version even if its key has that version already.
+    `is_sent_anew` marks a replicated version that must become the newest version, even if its key already has that
+    version.
     """
 
     version_id: str
@@ -43,7 +45,7 @@ class Original(msgspec.Struct, frozen=True, array_like=True):
     is_sent_anew: bool = False
 
     def invalid(self) -> str | None:
-        """Why no version can have these properties, or None."""
+        """Return the reason why the id, ETag or date is invalid, or None if all are valid."""
         if self.version_id and not is_version_id(self.version_id):
             return "a version id is null, or has 16 to 200 letters, digits and characters of _.~:+/=-"
         if not _ETAG.fullmatch(self.etag):
@@ -52,15 +54,16 @@ class Original(msgspec.Struct, frozen=True, array_like=True):
 
 
 def is_version_id(text: str) -> bool:
-    """Whether a version can have this id."""
+    """Return whether `text` is a syntactically valid version id."""
     return text == NULL or _ID.fullmatch(text) is not None
 
 
 def version_id(revision: int, null: bool, stored_id: str) -> str:
-    """The id of a version."""
+    """Return the S3 version id of a version: `null`, its stored id, or otherwise its revision in hex."""
     return NULL if null else stored_id or f"{revision:016x}"
 
 
 def revision_in(text: str) -> int:
-    """The revision with which an id begins, or 0. In a given id that number means nothing."""
+    """Return the revision in the first 16 hex digits of a version id, or 0 if the id does not start with such digits.
+    The number is meaningless for an id that was copied from another store."""
     return int(text[:REVISION_DIGITS], 16) if _REVISION.match(text) else 0

@@ -1,16 +1,19 @@
-"""The closed set of commands, which change the metadata through the log: tagged msgspec unions. Nothing else is
+"""All commands, which change the metadata through the Raft log. They form tagged msgspec unions. No other type is
 decoded, and nothing is unpickled.
 
-Results are in `metaraft.protocol.results`, queries in `metaraft.protocol.queries`. The class `Command`
-lists what each command declares, and `metaraft.protocol.levels` says how to add a field.
+Results are in `metaraft.protocol.results`, queries in `metaraft.protocol.queries`. The class `Command` lists what each
+command declares, and `metaraft.protocol.levels` explains how to add a field.
 
-A command is proposed in an `Envelope`, which makes it exactly-once: `key` is its idempotency key. The state machine
-refuses the command after `not_after_ms` of state time, and keeps its result for another minute. `version` of the
-envelope is the feature level that the command needs.
+A command is proposed in an `Envelope`, whose idempotency `key` ensures that it is applied exactly once. The state
+machine refuses the command after `not_after_ms` of state time, and keeps its result for another minute. The envelope's
+`version` is the feature level that the command needs.
 
 The field `epoch` of a command is the epoch of the steward's lease. The command is refused (StaleSteward) if another
-steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward. Work on
-slices carries the epoch of the steward's share instead (`metaraft.state.slices`).
+steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward. Work on slices
+carries the epoch of the steward's share instead (`metaraft.state.slices`).
+
+In the docstrings of commands, "Refused:" lists the error codes that are final, and "Unavailable:" lists the error codes
+after which the caller may retry.
 """
 
 from metaraft.protocol.commands.backups import BackupCommand

@@ -1,7 +1,8 @@
-"""Commands on the record of backups. Members below level 4 lack them.
+"""Commands that record backups in the metadata. They require feature level 4.
 
-The cluster has one record for each **destination**. A full run that is under way is a **hold**: no chunk that was
-referenced at any time since its start is marked as garbage. A run whose report is accepted has had its hold throughout.
+The cluster has one record for each backup **destination**. A running full backup is a **hold** on garbage collection:
+no chunk that was referenced at any time since its start is marked as garbage. If the report of a run is accepted, its
+hold has been in force without interruption.
 """
 
 from typing import ClassVar
@@ -11,27 +12,33 @@ import msgspec
 from metaraft.protocol.command_and_query import Command, Done
 
 DESTINATIONS_MAX = 16
-"""Recorded destinations. An additional one replaces the record of one without a schedule."""
+"""The maximum number of backup destinations with a record. When the limit is reached, a new destination replaces one
+that has no schedule."""
 
 DESTINATION_BYTES_MAX = 1024
 
 EVERY_S_MAX = 366 * 86_400
 
 TEXT_CHARACTERS_MAX = 1000
-"""Longer texts of a run are cut."""
+"""The maximum length of a text in the record of a backup run. Longer texts are truncated."""
 
 HOLD_MS = 300_000
-"""State time without a report after which a run is abandoned: longer than a restart of all members."""
+"""How long a backup run may go without a progress report, in state time, before it counts as abandoned. The value is
+longer than a restart of all members."""
 
 RETRY_MS = 60_000
 RETRY_MS_MAX = 3_600_000
-"""The backoff after a failed run of a schedule doubles between these values."""
+"""The maximum backoff after a scheduled backup has failed. The backoff starts at `RETRY_MS` and doubles with each
+failure."""
 
 
 class BackupProgress(msgspec.Struct, frozen=True, array_like=True):
-    """A run has handled `done_bytes` of the `total_bytes` of its state, which is 0 while unknown. It had to send
-    `sent_bytes` of them. No disk could serve `lost_chunks`. In the destination it has repaired `mended_files`, and has
-    left `damaged_runs` that cannot be restored in full."""
+    """The progress of a backup run.
+
+    The run has processed `done_bytes` of `total_bytes` (0 while unknown), and had to transfer `sent_bytes`.
+    `lost_chunks` counts the chunks that no disk could serve. `mended_files` counts the files that the run has repaired
+    in the destination, and `damaged_runs` counts the runs there that still cannot be fully restored.
+    """
 
     done_bytes: int = 0
     total_bytes: int = 0
@@ -44,10 +51,12 @@ class BackupProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BackupRun(msgspec.Struct, frozen=True, array_like=True):
-    """A run, which is named by the `revision` of its start. `renewed_ms` is state time, and the other times are dates.
+    """One backup run, identified by the `revision` at which it started. `renewed_ms` is in state time, and the other
+    times are calendar timestamps.
 
-    A failed run has an error's `code` and `message`. At `outdated_ms`, an object in a backup of the metadata alone was
-    first stored again, so that this backup names chunks that become garbage.
+    A failed run has the `code` and `message` of its error. `outdated_ms` applies to metadata-only backups. It is the
+    time at which an object in the backup was first rewritten, after which the backup references chunks that become
+    garbage.
     """
 
     revision: int
@@ -63,15 +72,19 @@ class BackupRun(msgspec.Struct, frozen=True, array_like=True):
 
 
 class BackupSchedule(msgspec.Struct, frozen=True, array_like=True):
-    """A full backup is made `every_s`. The newest `keep` runs stay, or all if that is 0."""
+    """A schedule that makes a full backup every `every_s` seconds. It keeps the newest `keep` runs, or all runs if
+    `keep` is 0."""
 
     every_s: int
     keep: int = 0
 
 
 class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
-    """The runs to one destination. `good` is the last that was completed, perhaps with lost chunks. `failed` is the
-    last of the `failures` since then. The schedule was set at the date `scheduled_ms`."""
+    """The state of the backups to one destination.
+
+    `good` is the last completed run, which may have had lost chunks. `failures` counts the failed runs since then, and
+    `failed` is the latest failed run. `scheduled_ms` is the time at which the schedule was set.
+    """
 
     destination: str
     running: BackupRun | None = None
@@ -83,12 +96,13 @@ class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def needs_upkeep(self) -> bool:
-        """Whether the schedule is to repeat what has failed after its last run (`NoteOldRuns`)."""
+        """Whether the cleanup after the last scheduled run (removing old runs, locking files) has failed and must be
+        retried. See `NoteOldRuns`."""
         return bool(self.schedule and self.good and self.good.message and not self.running and not self.failed)
 
     @property
     def due_ms(self) -> int | None:
-        """The date of the next run; None without a schedule."""
+        """The time at which the next backup is due, or None if there is no schedule."""
         if self.schedule is None:
             return None
         every_ms = self.schedule.every_s * 1000
@@ -98,8 +112,11 @@ class BackupRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StartBackup(Command[Done], frozen=True, tag="start_backup"):
-    """Start a run, which has the revision of the result. It replaces a run to the same destination, unless it is
-    `scheduled`. Refused: InvalidArgument, TooManyDestinations, and BackupNotDue for a scheduled run."""
+    """Start a backup run. The revision in the result identifies the run. Unless `scheduled` is set, the new run
+    replaces any running backup to the same destination.
+
+    Refused: InvalidArgument, TooManyDestinations; BackupNotDue for a scheduled run.
+    """
 
     destination: str
     host: str
@@ -110,7 +127,8 @@ class StartBackup(Command[Done], frozen=True, tag="start_backup"):
 
 
 class ReportBackup(Command[Done], frozen=True, tag="report_backup"):
-    """Store the progress of a run and renew it, or end it: as failed if there is a `code`, or else as good.
+    """Store the progress of a backup run, which also keeps the run from being abandoned. With `ended`, finish the run:
+    as failed if `code` is set, and otherwise as successful.
 
     Refused: BackupEnded, with the reason in the message.
     """
@@ -130,7 +148,8 @@ class ReportBackup(Command[Done], frozen=True, tag="report_backup"):
 
 
 class SetBackupSchedule(Command[Done], frozen=True, tag="set_backup_schedule"):
-    """Set or remove the schedule of a destination. Refused: InvalidArgument, TooManyDestinations, NoSuchSchedule."""
+    """Set or remove the backup schedule of a destination. Refused: InvalidArgument, TooManyDestinations,
+    NoSuchSchedule."""
 
     destination: str
     schedule: BackupSchedule | None
@@ -139,7 +158,8 @@ class SetBackupSchedule(Command[Done], frozen=True, tag="set_backup_schedule"):
 
 
 class NoteOldRuns(Command[Done], frozen=True, tag="note_old_runs"):
-    """Store, as the `message` of the last good run, why old runs were not removed or files not locked after it."""
+    """Record why the cleanup after a backup (removing old runs, locking files) has failed. The text is stored as the
+    `message` of the last successful run."""
 
     destination: str
     message: str
@@ -148,7 +168,8 @@ class NoteOldRuns(Command[Done], frozen=True, tag="note_old_runs"):
 
 
 class ForgetBackup(Command[Done], frozen=True, tag="forget_backup"):
-    """Forget the last good run to a destination, because the run was removed there."""
+    """Delete the record of the last successful backup to a destination, because that backup was removed from the
+    destination."""
 
     destination: str
 

@@ -1,4 +1,5 @@
-"""Commands on the snapshots, the history and the schedules of a bucket. Each may be refused with NoSuchBucket."""
+"""Commands that manage the snapshots, history and snapshot schedules of a bucket. Each may be refused with
+NoSuchBucket."""
 
 from metaraft.protocol.bucket_snapshots import Schedule
 from metaraft.protocol.command_and_query import Command, Done
@@ -6,7 +7,7 @@ from metaraft.protocol.results import Erased, SnapshotAdded, Trimmed
 
 
 class AddSnapshot(Command[SnapshotAdded], frozen=True, tag="add_snapshot"):
-    """Name the present state of a bucket. Refused: InvalidLabel, SnapshotExists, TooManySnapshots."""
+    """Create a snapshot of the current state of a bucket. Refused: InvalidLabel, SnapshotExists, TooManySnapshots."""
 
     bucket: str
     label: str
@@ -15,8 +16,10 @@ class AddSnapshot(Command[SnapshotAdded], frozen=True, tag="add_snapshot"):
 
 
 class RemoveSnapshot(Command[Done], frozen=True, tag="remove_snapshot"):
-    """Remove a snapshot. `TendSnapshots` then frees what only this snapshot covered. Refused: NoSuchSnapshot;
-    JobConflict while a job reads it."""
+    """Remove a snapshot. `TendSnapshots` later frees the versions that only this snapshot retained.
+
+    Refused: NoSuchSnapshot; JobConflict while a job reads the snapshot.
+    """
 
     bucket: str
     label: str
@@ -25,8 +28,10 @@ class RemoveSnapshot(Command[Done], frozen=True, tag="remove_snapshot"):
 
 
 class SetHistory(Command[Done], frozen=True, tag="set_history"):
-    """Keep every state of a bucket for this long, from now on; 0 turns the history off. Refused: InvalidArgument;
-    JobConflict for 0 while a job reads a time."""
+    """Keep every state of a bucket for `history_ms`, starting now. 0 turns the history off.
+
+    Refused: InvalidArgument; JobConflict if the history is turned off while a job reads from it.
+    """
 
     bucket: str
     history_ms: int
@@ -35,8 +40,10 @@ class SetHistory(Command[Done], frozen=True, tag="set_history"):
 
 
 class SetSchedules(Command[Done], frozen=True, tag="set_schedules"):
-    """Replace the schedules of a bucket. The snapshots of a removed schedule stay. Refused: InvalidArgument,
-    TooManySnapshots."""
+    """Replace the snapshot schedules of a bucket. Snapshots that a removed schedule has created are kept.
+
+    Refused: InvalidArgument, TooManySnapshots.
+    """
 
     bucket: str
     schedules: tuple[Schedule, ...]
@@ -45,12 +52,13 @@ class SetSchedules(Command[Done], frozen=True, tag="set_schedules"):
 
 
 class EraseKey(Command[Erased], frozen=True, tag="erase_key"):
-    """Remove the ended versions of a key from all snapshots and from the history, a batch at a time, the oldest first.
+    """Remove the deleted and overwritten versions of a key from all snapshots and from the history. Each command
+    removes one batch, oldest first.
 
-    Refused: InvalidKey; KeyInUse if the bucket still has a version of the key that a snapshot shows, or that is older
-    than an ended one. That version must be deleted first, which object lock may forbid.
+    Refused: InvalidKey; KeyInUse if the bucket still has a live version of the key that appears in a snapshot, or that
+    is older than a deleted version. The live version must be deleted first, which object lock may forbid.
 
-    With a `revision`, only that ended version is removed, because its content is lost. Nothing is checked then.
+    With a `revision`, only that deleted version is removed, because its content is lost. No checks apply in that case.
     """
 
     bucket: str
@@ -65,8 +73,9 @@ class EraseKey(Command[Erased], frozen=True, tag="erase_key"):
 
 
 class TendSnapshots(Command[Trimmed], frozen=True, tag="tend_past"):
-    """Do what is due in a bucket: take and remove scheduled snapshots, move the history on, and free a batch of what
-    nothing covers. The rows alone decide what is due, so a repetition does no harm."""
+    """Run the snapshot maintenance that is due in a bucket: create and remove scheduled snapshots, expire old history,
+    and free a batch of versions that no snapshot or history retains. Only the stored rows determine what is due, so the
+    command is safe to repeat."""
 
     bucket: str
     epoch: int = 0

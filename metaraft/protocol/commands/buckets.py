@@ -11,9 +11,12 @@ from metaraft.protocol.results import BucketDone
 
 
 class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
-    """Create a bucket. `region` is the region that its owner chose, or empty. `settings` are those that the
-    bucket starts with. Refused: BucketAlreadyExists, InvalidBucketName, InvalidOwner, InvalidScheme, InvalidRegion,
-    BadSetting, InvalidRetentionPeriod, TooManyBuckets. A bucket with `lock` starts with versioning enabled."""
+    """Create a bucket. `region` is the region that its owner chose, or empty. `settings` are the bucket's initial
+    settings. A bucket with `lock` starts with versioning enabled.
+
+    Refused: BucketAlreadyExists, InvalidBucketName, InvalidOwner, InvalidScheme, InvalidRegion, BadSetting,
+    InvalidRetentionPeriod, TooManyBuckets.
+    """
 
     name: str
     owner: str
@@ -29,10 +32,14 @@ class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
 
 
 class DeleteBucket(Command[Done], frozen=True, tag="delete_bucket"):
-    """Delete an empty bucket with its settings. A bucket with versions, delete markers, snapshots or ended versions
-    in its history is not empty. Uploads in progress count as contents too, unless `with_uploads` is set, which aborts
-    them. Refused: NoSuchBucket, BucketNotEmpty. Unavailable: TooManyUploads and PastNotFreed (the bucket has more
-    uploads, or more uncovered versions, than one command may delete)."""
+    """Delete an empty bucket and its settings.
+
+    A bucket is not empty if it has versions, delete markers, snapshots, or deleted versions in its history. Uploads in
+    progress also count as contents, unless `with_uploads` is set, which aborts them.
+
+    Refused: NoSuchBucket, BucketNotEmpty. Unavailable: TooManyUploads or PastNotFreed if the bucket has more uploads,
+    or more leftover versions of removed snapshots and history, than one command may delete.
+    """
 
     name: str
     with_uploads: bool = False
@@ -52,8 +59,11 @@ class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
 
 
 class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
-    """Change how a bucket stores new chunks. `Convert` then converts the chunks that the bucket already has.
-    Refused: NoSuchBucket, InvalidScheme; InvalidBucketState for lowering a bucket with object lock to one copy."""
+    """Change the redundancy scheme (replicas or erasure coding) for a bucket's new chunks. `Convert` later converts the
+    existing chunks.
+
+    Refused: NoSuchBucket, InvalidScheme; InvalidBucketState for lowering a bucket with object lock to one copy.
+    """
 
     bucket: str
     scheme: Scheme
@@ -62,7 +72,8 @@ class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
 
 
 class SetBucketEncryption(Command[Done], frozen=True, tag="set_bucket_encryption"):
-    """Replace or remove the encryption of a bucket's new objects, which the API applies. Refused: NoSuchBucket."""
+    """Set or remove the default encryption for a bucket's new objects. The API processes perform the encryption.
+    Refused: NoSuchBucket."""
 
     bucket: str
     encryption: BucketEncryption | None
@@ -71,7 +82,7 @@ class SetBucketEncryption(Command[Done], frozen=True, tag="set_bucket_encryption
 
 
 class SetCompression(Command[Done], frozen=True, tag="set_compression"):
-    """Replace the compression of a bucket. Refused: NoSuchBucket."""
+    """Replace the compression settings of a bucket. Refused: NoSuchBucket."""
 
     bucket: str
     compression: Compression
@@ -80,11 +91,13 @@ class SetCompression(Command[Done], frozen=True, tag="set_compression"):
 
 
 class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
-    """Write a bucket's setting (its content is defined by the API), or delete it (None). Refused: NoSuchBucket,
-    BadSetting (a name of over 64 bytes, a value of over 64 KiB, more than 64 settings).
+    """Write a bucket setting, or delete it if `value` is None. The API defines the content of the value.
 
-    Unless `replaces` is None, the setting must have that value; empty means that it must not be set. Unavailable:
-    SettingChanged.
+    If `replaces` is not None, the setting must currently have that value; an empty `replaces` means that the setting
+    must not exist.
+
+    Refused: NoSuchBucket, BadSetting (a name of over 64 bytes, a value of over 64 KiB, more than 64 settings).
+    Unavailable: SettingChanged if `replaces` does not match.
     """
 
     bucket: str

@@ -1,4 +1,4 @@
-"""Commands on chunks: their holders, their references and their garbage collection."""
+"""Commands that track which disks store each chunk, count the references to chunks, and collect garbage."""
 
 from typing import ClassVar
 
@@ -10,15 +10,15 @@ from metaraft.protocol.results import Converted, Dereferenced, GarbageChunk, Gar
 
 
 class Ack(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk daemon's acknowledgement that it has fsynced a chunk: the disk, and the `seen` revision sent with the
-    request."""
+    """A chunk daemon's acknowledgement that it has fsynced a chunk on the disk `disk_id`. `seen` is the newest revision
+    that the writer had read when it sent the chunk."""
 
     disk_id: bytes
     seen: int
 
 
 class StoredFragment(msgspec.Struct, frozen=True, array_like=True):
-    """A fragment of a `StoredChunk`, with its acknowledgements so far, which may be none."""
+    """One erasure-coded fragment of a `StoredChunk`, with the acknowledgements received so far, which may be none."""
 
     fragment_id: bytes
     size: int
@@ -26,8 +26,8 @@ class StoredFragment(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk that a command references, with the acknowledgements of the same write. Under a coded scheme it has no
-    `acks` of its own, but all of its `fragments` in order."""
+    """A chunk that a command references, with the disks' acknowledgements from the same write. An erasure-coded chunk
+    has no `acks` of its own, and lists all of its `fragments` in order instead."""
 
     chunk_id: bytes
     size: int
@@ -38,19 +38,21 @@ class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddHolders(Command[Done], frozen=True, tag="add_holders"):
-    """Add holders to referenced chunks, from acknowledgements that arrived after the commit. An acknowledgement is
-    ignored if it is below the horizon, or if its chunk does not exist. Here and in the commands below, the chunks of a
-    coded scheme are fragments."""
+    """Record additional disks that store referenced chunks, from acknowledgements that arrived after the commit.
+
+    An acknowledgement is ignored if it is older than the garbage collection horizon, or if its chunk does not exist. In
+    this command and the following ones, the "chunks" of an erasure-coded scheme are its fragments.
+    """
 
     scheme: Scheme
     chunks: tuple[StoredChunk, ...]
 
     level_min, heavy, grows = 1, False, True
-    changed_keys = ()  # it may add holders to an object's chunks, but a read need not return all holders
+    changed_keys = ()  # only adds replica locations, and a read need not return all of them
 
 
 class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
-    """A replica that is not needed: the disk `disk_id` has the chunk, and the disks `kept` have it too."""
+    """A redundant replica: the disk `disk_id` stores the chunk, and the disks in `kept` store it too."""
 
     chunk_id: bytes
     disk_id: bytes
@@ -58,27 +60,32 @@ class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
-    """Remove disks from the holders of chunks. A disk is removed only if all the `kept` disks of its entry are still
-    registered holders, and from level 3 on only if they keep the chunk durable (`metaraft.protocol.zones`). The removed
-    replicas are later deleted as orphans. Refused: BadCommand, InvalidScheme, StaleSteward."""
+    """Remove surplus replicas from the rows of their chunks. The files are later deleted as orphans.
+
+    A replica is removed only if all disks in its `kept` are still registered holders of the chunk. From level 3 on,
+    those disks must also keep the chunk durable (`metaraft.protocol.zones`). Refused: BadCommand, InvalidScheme,
+    StaleSteward.
+    """
 
     scheme: Scheme
     replicas: tuple[SurplusReplica, ...]
     epoch: int = 0
 
     level_min, heavy, grows = 2, False, False
-    changed_keys = ()  # a read looks the holders up again if a replica is missing
+    changed_keys = ()  # a read fetches the replica locations again if a replica is missing
 
 
 class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
-    """Remove a disk from a chunk's holders. Refused: StaleSteward, BadCommand, InvalidScheme.
+    """Remove a disk from the list of disks that store a chunk (its holders).
 
-    The last holder stays in the row. If the chunk is marked as garbage, dropping the last holder deletes the row
-    instead.
+    The last holder stays in the row, unless the chunk is marked as garbage. In that case, dropping the last holder
+    deletes the row.
 
-    `horizon` is the horizon under which the disk deleted the chunk. The chunk may have been referenced again since
-    then. So with a `horizon` the row changes only if the chunk is marked as garbage and lost its last reference before
-    that horizon.
+    `horizon` is the garbage collection horizon under which the disk deleted the chunk. The chunk may have been
+    referenced again since then. So with a `horizon` the row changes only if the chunk is marked as garbage and lost its
+    last reference before that horizon.
+
+    Refused: StaleSteward, BadCommand, InvalidScheme.
     """
 
     scheme: Scheme
@@ -91,19 +98,20 @@ class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
 
 
 class DropGarbage(Command[GarbageDropped], frozen=True, tag="drop_garbage"):
-    """Remove from up to 1,000 chunks the `holders` that have deleted them under `horizon`, each as `DropHolder` does.
-    Refused: StaleSteward, BadCommand, InvalidScheme."""
+    """Record that disks have deleted up to 1,000 garbage chunks under `horizon`. Each disk in a chunk's `holders` is
+    removed as by `DropHolder`. Refused: StaleSteward, BadCommand, InvalidScheme."""
 
     horizon: int
     chunks: tuple[GarbageChunk, ...]
     epoch: int = 0
 
     level_min, heavy, grows = 4, True, False
-    changed_keys = ()  # no object references these chunks
+    changed_keys = ()  # no object references garbage chunks
 
 
 class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
-    """Remove up to `limit` (at most 1,000) references of trash rows. Refused: StaleSteward."""
+    """Release up to `limit` (at most 1,000) chunk references that deleted objects still hold in trash rows. Refused:
+    StaleSteward."""
 
     limit: int
     epoch: int = 0
@@ -113,7 +121,8 @@ class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
 
 
 class Convert(Command[Converted], frozen=True, tag="convert"):
-    """Move up to `limit` (at most 1,000) references to the current scheme of their bucket. Refused: StaleSteward."""
+    """Convert up to `limit` (at most 1,000) chunk references to the current redundancy scheme of their bucket. Refused:
+    StaleSteward."""
 
     limit: int
     epoch: int = 0
@@ -122,7 +131,7 @@ class Convert(Command[Converted], frozen=True, tag="convert"):
 
 
 class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
-    """Raise the horizon to `horizon`, and mark up to `limit` chunks as garbage.
+    """Raise the garbage collection horizon to the revision `horizon`, and mark up to `limit` chunks as garbage.
 
     A chunk is marked if it lost its last reference before the horizon. Chunks that were marked earlier are returned
     again until their last holder is dropped. `after` is the cursor of the previous result.
@@ -141,7 +150,8 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
 
 
 def garbage_cursor(revision: int) -> bytes:
-    """The cursor of `MarkGarbage` before the chunks that lost their last reference at this revision or later."""
+    """Return the `MarkGarbage` cursor that starts at the chunks that lost their last reference at `revision` or
+    later."""
     return revision.to_bytes(8)
 
 

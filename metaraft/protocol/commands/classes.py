@@ -5,9 +5,10 @@ from metaraft.protocol.model import Scheme
 
 
 class AddClass(Command[Done], frozen=True, tag="add_class"):
-    """Define a class, whose name decides the pool of `scheme`. Without disks it shares those of STANDARD.
+    """Define a storage class. Its name determines the disk pool of `scheme`. A class without `disk_ids` shares the
+    disks of STANDARD.
 
-    Refused: InvalidStorageClass, ClassExists, InvalidScheme, and as SetClassDisks.
+    Refused: InvalidStorageClass, ClassExists, InvalidScheme, and the refusals of `SetClassDisks`.
     """
 
     name: str
@@ -19,9 +20,9 @@ class AddClass(Command[Done], frozen=True, tag="add_class"):
 
 
 class SetClassDisks(Command[Done], frozen=True, tag="set_class_disks"):
-    """Replace the disks of a class. Those that leave it become STANDARD's.
+    """Replace the disks of a storage class. Disks that leave the class return to STANDARD.
 
-    Refused: NoSuchClass, NoSuchDisk, DiskInClass, LayoutTooSmall (a scheme in use would lack disks).
+    Refused: NoSuchClass, NoSuchDisk, DiskInClass, LayoutTooSmall (a scheme in use would have too few disks).
     """
 
     name: str
@@ -31,7 +32,7 @@ class SetClassDisks(Command[Done], frozen=True, tag="set_class_disks"):
 
 
 class RemoveClass(Command[Done], frozen=True, tag="remove_class"):
-    """Remove a class, whose disks become STANDARD's. Refused: NoSuchClass, ClassInUse."""
+    """Remove a storage class, and return its disks to STANDARD. Refused: NoSuchClass, ClassInUse."""
 
     name: str
 

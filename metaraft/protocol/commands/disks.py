@@ -1,4 +1,4 @@
-"""Commands on the disks of the cluster."""
+"""Commands that register, change, replace and remove the disks of the cluster."""
 
 from typing import ClassVar, Literal
 
@@ -7,8 +7,8 @@ from metaraft.protocol.model import Disk
 
 
 class RegisterDisk(Command[Done], frozen=True, tag="register_disk"):
-    """Add a disk, or update its node, zone and weight; a known disk keeps its state, a new one is active. Refused:
-    InvalidDisk, TooManyDisks."""
+    """Add a disk, or update its node, zone and weight. A registered disk keeps its state, and a new disk starts as
+    active. Refused: InvalidDisk, TooManyDisks."""
 
     disk: Disk
 
@@ -16,7 +16,7 @@ class RegisterDisk(Command[Done], frozen=True, tag="register_disk"):
 
 
 class ReplaceDisk(Command[Done], frozen=True, tag="replace_disk"):
-    """Register `disk` in place of the disk `disk_id`, whose replicas then stop counting.
+    """Register `disk` as the replacement for the disk `disk_id`, whose replicas then stop counting.
 
     `disk` may be a disk that was itself replaced earlier. `others` lists the disks whose replicas make this replacement
     safe. If one of those disks has been replaced meanwhile, nothing changes (DisksChanged). Refused: NoSuchDisk,
@@ -45,8 +45,8 @@ class ChangeDisk(Command[Done], frozen=True, tag="change_disk"):
 
 
 class RenameZone(Command[Done], frozen=True, tag="rename_zone"):
-    """Give all disks of a zone another name for it. One disk after the other would split the zone meanwhile, so that
-    chunks move. Refused: ZoneExists, InvalidDisk."""
+    """Rename a zone on all of its disks atomically. Changing the disks one by one would temporarily split the zone and
+    cause chunks to move. Refused: ZoneExists, InvalidDisk."""
 
     zone: str
     name: str
@@ -55,7 +55,8 @@ class RenameZone(Command[Done], frozen=True, tag="rename_zone"):
 
 
 class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
-    """Remove a disk, so that its replicas and acknowledgements stop counting. `others` is as in ReplaceDisk.
+    """Remove a disk, so that its replicas and acknowledgements stop counting. `others` lists the disks whose replicas
+    make the removal safe, as in `ReplaceDisk`.
 
     With `restore` the command undoes the removal of a disk instead. The restored disk is draining, or active if
     `active` is set. Refused: NoSuchDisk, DisksChanged.
@@ -70,8 +71,8 @@ class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
 
 
 class NoteDown(Command[Done], frozen=True, tag="note_down"):
-    """Record since when (in state time) a disk's daemon has not responded. None means that the daemon responds again.
-    Refused: NoSuchDisk, StaleSteward."""
+    """Record the state time since which a disk's daemon has been unresponsive. None means that the daemon responds
+    again. Refused: NoSuchDisk, StaleSteward."""
 
     disk_id: bytes
     since_ms: int | None

@@ -1,23 +1,26 @@
-"""Commands on the registry of edges, and on what caches may keep of a bucket. Members below level 3 lack them."""
+"""Commands that manage the registry of edge caches and the caching settings of buckets. They require feature level
+3."""
 
 import msgspec
 
 from metaraft.protocol.command_and_query import Command, Done
 
 EDGES_MAX = 200
-"""Edges of a cluster. One query returns them all, and each commits a report every few seconds."""
+"""The maximum number of edges in a cluster. A single query returns them all, and each edge commits a report every few
+seconds."""
 
 EDGE_NAME_BYTES_MAX = 64
 
 CACHE_CONTROL_BYTES_MAX = 256
-"""A bucket's default Cache-Control, which each read of an object returns with the bucket's row."""
+"""The maximum size of a bucket's default Cache-Control value. It is stored in the bucket's row, which every object read
+returns."""
 
 
 class EdgeReport(msgspec.Struct, frozen=True, array_like=True):
-    """What an edge has done since its process started, `up_s` ago.
+    """The statistics of an edge cache since its process started, `up_s` seconds ago.
 
-    `hits` are reads whose bytes were all in its cache, and `misses` the other reads that it could cache. `local` are
-    those hits that it answered without the origin. The origin sets `address`.
+    `hits` counts the reads whose bytes were all in the cache, and `misses` counts the other cacheable reads. `local`
+    counts the hits that the edge served without contacting the origin. The origin sets `address`.
     """
 
     up_s: int = 0
@@ -32,7 +35,7 @@ class EdgeReport(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Edge(msgspec.Struct, frozen=True, array_like=True):
-    """A registered edge. `digest` is the hash of its secret. Its last report is from `seen_ms`."""
+    """A registered edge cache. `digest` is the hash of its secret, and `seen_ms` is the time of its last report."""
 
     name: str
     digest: bytes
@@ -42,7 +45,7 @@ class Edge(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddEdge(Command[Done], frozen=True, tag="add_edge"):
-    """Refused: InvalidArgument, EdgeExists, TooManyEdges."""
+    """Register an edge cache with the hash of its secret. Refused: InvalidArgument, EdgeExists, TooManyEdges."""
 
     name: str
     digest: bytes
@@ -51,7 +54,7 @@ class AddEdge(Command[Done], frozen=True, tag="add_edge"):
 
 
 class RemoveEdge(Command[Done], frozen=True, tag="remove_edge"):
-    """Refused: NoSuchEdge."""
+    """Remove an edge cache from the registry. Refused: NoSuchEdge."""
 
     name: str
 
@@ -59,7 +62,7 @@ class RemoveEdge(Command[Done], frozen=True, tag="remove_edge"):
 
 
 class ReportEdge(Command[Done], frozen=True, tag="report_edge"):
-    """Replace the report of an edge. Refused: NoSuchEdge."""
+    """Store the latest statistics of an edge cache. Refused: NoSuchEdge."""
 
     name: str
     report: EdgeReport
@@ -72,8 +75,8 @@ class ReportEdge(Command[Done], frozen=True, tag="report_edge"):
 
 
 class SetCaching(Command[Done], frozen=True, tag="set_caching"):
-    """Set `cache_control` and `edge_responses` of a bucket; None leaves one as it is. Edges drop the responses that
-    they keep of the bucket, even if nothing changes. Refused: NoSuchBucket, InvalidArgument."""
+    """Set the caching settings of a bucket. A field that is None stays unchanged. Edges evict their cached responses
+    for the bucket, even if nothing changes. Refused: NoSuchBucket, InvalidArgument."""
 
     bucket: str
     cache_control: str | None = None

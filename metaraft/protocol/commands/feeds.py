@@ -5,11 +5,12 @@ from metaraft.protocol.feed import Progress, Subscriber, SubscriptionId
 from metaraft.protocol.results import Trimmed
 
 TRIMMED_MAX = 2000
-"""Changes that one command deletes, which bounds the time to apply it."""
+"""The maximum number of changes that one `TrimFeed` deletes, which bounds the time to apply it."""
 
 
 class SwitchFeed(Command[Done], frozen=True, tag="switch_feed"):
-    """Switch the feed of a bucket on or off. It stays on while it has a subscription. Refused: NoSuchBucket."""
+    """Turn the change feed of a bucket on or off. The feed stays on while it has a subscription. Refused:
+    NoSuchBucket."""
 
     bucket: str
     on: bool
@@ -18,9 +19,12 @@ class SwitchFeed(Command[Done], frozen=True, tag="switch_feed"):
 
 
 class SetSubscriptions(Command[Done], frozen=True, tag="set_subscriptions"):
-    """Replace all subscriptions of a bucket. A new one starts after this command, and one whose
-    name stays keeps its cursor. Unless `replaces` is None, it must have the present `config` of each subscription.
-    Refused: NoSuchBucket, NoSuchTarget, BadSubscription, RulesChanged."""
+    """Replace all change feed subscriptions of a bucket.
+
+    A new subscription starts after this command, and a subscription that keeps its name keeps its cursor. If `replaces`
+    is not None, it must contain the current `config` of each subscription. Refused: NoSuchBucket, NoSuchTarget,
+    BadSubscription, RulesChanged.
+    """
 
     bucket: str
     subscribers: tuple[Subscriber, ...]
@@ -34,7 +38,7 @@ class SetSubscriptions(Command[Done], frozen=True, tag="set_subscriptions"):
 
 
 class RemoveSubscription(Command[Done], frozen=True, tag="remove_subscription"):
-    """Remove one subscription, also of a deleted bucket. Refused: NoSuchSubscription."""
+    """Remove one subscription, even if its bucket has been deleted. Refused: NoSuchSubscription."""
 
     subscription: SubscriptionId
 
@@ -42,8 +46,9 @@ class RemoveSubscription(Command[Done], frozen=True, tag="remove_subscription"):
 
 
 class ReplayChanges(Command[Done], frozen=True, tag="replay_changes"):
-    """Move a cursor back to `after`; a cursor that is further back stays. `ReadChanges` finds the cursor for a time.
-    Refused: NoSuchSubscription, CursorExpired."""
+    """Rewind the cursor of a subscription to the revision `after`, so that the later changes are delivered again. A
+    cursor that is already before that revision does not move. `ReadChanges` finds the cursor for a time. Refused:
+    NoSuchSubscription, CursorExpired."""
 
     subscription: SubscriptionId
     after: int
@@ -52,8 +57,8 @@ class ReplayChanges(Command[Done], frozen=True, tag="replay_changes"):
 
 
 class SkipChanges(Command[Done], frozen=True, tag="skip_changes"):
-    """Give up the gap of a subscription, if it has one, and its changes up to the revision `through`. The `oldest`
-    change of a `Backlog` is the one that holds the cursor back. Refused: NoSuchSubscription."""
+    """Skip the undelivered changes of a subscription up to the revision `through`, and discard its pending `Gap`, if
+    any. `Backlog.oldest` is the change that currently blocks the cursor. Refused: NoSuchSubscription."""
 
     subscription: SubscriptionId
     through: int
@@ -62,8 +67,11 @@ class SkipChanges(Command[Done], frozen=True, tag="skip_changes"):
 
 
 class ReportProgress(Command[Done], frozen=True, tag="report_progress"):
-    """Store how far the follower of a subscription has come. A follower handles the gap of its generation before any
-    change, and then sets `past_gap`. Refused: NoSuchSubscription, SubscriptionChanged, BadCommand; StaleSteward."""
+    """Store the delivery progress of a subscription.
+
+    The follower (the task that delivers the changes) handles the `Gap` of its generation before any change, and then
+    sets `past_gap`. Refused: NoSuchSubscription, SubscriptionChanged, BadCommand, StaleSteward.
+    """
 
     subscription: SubscriptionId
     generation: int
@@ -81,9 +89,10 @@ class ReportProgress(Command[Done], frozen=True, tag="report_progress"):
 class TrimFeed(Command[Trimmed], frozen=True, tag="trim_feed"):
     """Delete up to `TRIMMED_MAX` of the oldest changes of a feed.
 
-    A change is deleted if it is older than `retention_ms` and all subscriptions have it, or if its `offset` is below
-    `offset_min`. A subscription that misses a change so gets a gap; if it `blocks`, the change stays and the feed is
-    full instead. A feed that is not on is removed with its last change. Refused: StaleSteward.
+    A change is deleted if it is older than `retention_ms` and all subscriptions have received it, or if its `offset` is
+    below `offset_min`. A subscription that loses a change in this way gets a `Gap`. If the subscription has `blocks`
+    set, the change is kept and the feed becomes full instead. A feed that is off is removed together with its last
+    change. Refused: StaleSteward.
     """
 
     bucket_id: int

@@ -1,6 +1,6 @@
-"""Commands on inventories and their reports. Each may be refused with NoSuchBucket and NoSuchInventory.
+"""Commands that manage bucket inventories and their reports. Each may be refused with NoSuchBucket and NoSuchInventory.
 
-A command that names a report by its `revision` is refused (ReportChanged) unless that report is running.
+A command that identifies a report by its `revision` is refused (ReportChanged) unless that report is running.
 """
 
 from metaraft.protocol.command_and_query import Command, Done
@@ -8,8 +8,11 @@ from metaraft.protocol.inventory import Definition, Position, ReportFile
 
 
 class SetInventory(Command[Done], frozen=True, tag="set_inventory"):
-    """Store an inventory, or remove it. Another configuration ends the running report, and makes the next one due.
-    Removing a missing inventory succeeds. Refused: InvalidArgument, TooManyConfigurations."""
+    """Store an inventory configuration, or remove it if `definition` is None.
+
+    A changed configuration aborts the running report, and makes the next report due. Removing a missing inventory
+    succeeds. Refused: InvalidArgument, TooManyConfigurations.
+    """
 
     bucket: str
     name: str
@@ -23,8 +26,10 @@ class SetInventory(Command[Done], frozen=True, tag="set_inventory"):
 
 
 class StartReport(Command[Done], frozen=True, tag="start_report"):
-    """Take the snapshot of a new report; the result has its revision. Refused: ReportRunning, TooManySnapshots;
-    ReportChanged if it must be due and is not."""
+    """Start an inventory report by taking a snapshot of the bucket. The revision in the result identifies the report.
+
+    Refused: ReportRunning, TooManySnapshots; ReportChanged if `if_due` is set and no report is due.
+    """
 
     bucket: str
     name: str
@@ -35,8 +40,8 @@ class StartReport(Command[Done], frozen=True, tag="start_report"):
 
 
 class AdvanceReport(Command[Done], frozen=True, tag="advance_report"):
-    """Note that the objects from `after` to `until` are listed in a file, or that there are none. Refused:
-    ReportTooLarge."""
+    """Record that an inventory report has listed the objects from `after` to `until` in `file`. `file` is None if that
+    range has no objects. Refused: ReportTooLarge."""
 
     bucket: str
     name: str
@@ -54,7 +59,7 @@ class AdvanceReport(Command[Done], frozen=True, tag="advance_report"):
 
 
 class FinishReport(Command[Done], frozen=True, tag="finish_report"):
-    """Note the manifest of a report, and remove its snapshot."""
+    """Finish an inventory report: record its manifest, and remove its snapshot."""
 
     bucket: str
     name: str
@@ -66,8 +71,11 @@ class FinishReport(Command[Done], frozen=True, tag="finish_report"):
 
 
 class FailReport(Command[Done], frozen=True, tag="fail_report"):
-    """Note why a step has failed. The `revision` 0 means that no report could start. The report ends if the error
-    `is_final` or has lasted long, and else the step is due again soon."""
+    """Record why a step of an inventory report has failed. The `revision` 0 means that no report could start.
+
+    The report is aborted if `is_final` is set or the error has persisted for a long time. Otherwise the step is retried
+    soon.
+    """
 
     bucket: str
     name: str

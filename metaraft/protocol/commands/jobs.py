@@ -1,18 +1,21 @@
-"""Commands that start, advance and end jobs."""
+"""Commands that start, advance and finish jobs, which restore, clone or rename many objects."""
 
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.jobs import JobDone, JobState, Scope, Skip, Starter, Step
 
 STEPS_MAX = 250
-"""Keys of one command, which bounds the time that other writes wait for it."""
+"""The maximum number of keys that one job command processes. It bounds the time that other writes wait for the
+command."""
 
 
 class StartJob(Command[JobDone], frozen=True, tag="start_job"):
-    """Start a job. A restore, and a clone without a point, first take a snapshot. A clone creates `new_bucket`.
+    """Start a restore, clone or rename job. A restore, and a clone of the current state, first take a snapshot. A clone
+    creates `new_bucket`.
 
-    Until the job ends, its points stay readable, and other writes to the keys of a clone or a rename get PrefixBusy.
-    Refused: NoSuchBucket, InvalidArgument, JobConflict, TooManyJobs; as AddSnapshot and CreateBucket.
+    Until the job finishes, the bucket states that it reads stay available, and other writes to the keys of a clone or a
+    rename fail with PrefixBusy. Refused: NoSuchBucket, InvalidArgument, JobConflict, TooManyJobs, and the refusals of
+    `AddSnapshot` and `CreateBucket`.
     """
 
     scope: Scope
@@ -23,13 +26,16 @@ class StartJob(Command[JobDone], frozen=True, tag="start_job"):
 
 
 class AdvanceJob(Command[JobDone], frozen=True, tag="advance_job"):
-    """Take the steps for the keys behind `after`, up to and including `until`; None is the end.
+    """Apply a job's `steps` for the keys after `after`, up to and including `until`. An `until` of None means the last
+    key.
 
-    A step that is refused, or whose versions have other marks, counts as skipped. The other fields describe the keys in
-    that range that have no step. While the job `is_checking`, the steps are only counted, and a skipped key fails it.
-    `owner` is the account of the starter, as for a write.
+    A step counts as skipped if it is refused, or if its source or target version has changed since the step was
+    planned. `skipped`, `unchanged` and `kept` describe the keys in the range that have no step. While the job
+    `is_checking`, the steps are only counted, and a skipped key fails the job. `owner` is the account that started the
+    job, as for a write.
 
-    Refused: NoSuchJob; JobChanged unless the job runs and is at `after`; BadCommand. Unavailable: FeedFull.
+    Refused: NoSuchJob, BadCommand; JobChanged unless the job is running and its cursor is at `after`. Unavailable:
+    FeedFull.
     """
 
     job_id: int
@@ -47,7 +53,8 @@ class AdvanceJob(Command[JobDone], frozen=True, tag="advance_job"):
 
 
 class SetJobState(Command[JobDone], frozen=True, tag="set_job_state"):
-    """End a job, or note why it waits if `state` is `running`. An ended job stays as it is. Refused: NoSuchJob."""
+    """Set the final state of a job, or record why the job is waiting if `state` is `running`. A finished job is not
+    changed. Refused: NoSuchJob."""
 
     job_id: int
     state: JobState
@@ -58,10 +65,10 @@ class SetJobState(Command[JobDone], frozen=True, tag="set_job_state"):
 
 
 class RenamePrefix(Command[JobDone], frozen=True, tag="rename_prefix"):
-    """Do a rename whose keys fit into one page of `ListPairs` at once, or not at all. The job is not stored.
+    """Rename all keys under a prefix atomically, without storing a job. The keys must fit into one page of `ListPairs`.
 
-    Refused: InvalidArgument, or as the first step that is refused. Unavailable: SourceChanged unless the `steps` are
-    those of all keys of the scope, and there is one; PrefixBusy, FeedFull.
+    Refused: InvalidArgument, or the error of the first step that is refused. Unavailable: PrefixBusy, FeedFull;
+    SourceChanged if `steps` is empty or does not cover exactly the current keys of the scope.
     """
 
     scope: Scope

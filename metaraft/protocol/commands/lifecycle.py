@@ -1,4 +1,5 @@
-"""Commands of lifecycle: set the rules of a bucket, expire or move what is due, and restore from an archive."""
+"""Lifecycle commands: set the rules of a bucket, expire or transition the versions that are due, and restore a version
+from an archive class."""
 
 from typing import ClassVar, Literal
 
@@ -11,22 +12,26 @@ from metaraft.protocol.results import Expired, Restored
 from metaraft.protocol.slices import SLICES
 
 RULES_BYTES_MAX = 960 * KIB
-"""The encoded rules of a bucket. They fit into one command, and leave 980 bytes for each of S3's 1,000 rules."""
+"""The maximum size of a bucket's encoded lifecycle rules. The rules must fit into one command; the value allows 980
+bytes for each of S3's 1,000 rules."""
 
 EXPIRIES_MAX = 250
-"""Expiries in one command, which bounds the time to apply it."""
+"""The maximum number of expiries in one command, which bounds the time to apply it."""
 
 RANGES_LEVEL = 6
-"""Below this level the holder of the steward's lease does all scans alone."""
+"""The feature level from which a lifecycle scan can be divided into key ranges for several stewards. Below this level,
+the steward that holds the lease runs all scans."""
 
 RANGES_MAX = 16
-"""The ranges of one scan. Each command of the scan rewrites the cursors of all of them."""
+"""The maximum number of key ranges of one lifecycle scan. Each command of the scan rewrites the cursors of all
+ranges."""
 
 NEWER_VERSIONS_MAX = 100
-"""The most noncurrent versions that a rule may keep (S3: NewerNoncurrentVersions). Apply counts them for an expiry."""
+"""The maximum number of noncurrent versions that a rule may keep (S3: NewerNoncurrentVersions). The state machine has
+to count that many versions for an expiry."""
 
 RESTORE_DAYS_MAX = 30_000
-"""The longest time for which a version is restored, as in S3."""
+"""The maximum number of days for which an archived version can be restored, as in S3."""
 
 COLDNESS = {
     "STANDARD": 0,
@@ -43,21 +48,23 @@ type Action = Literal["current", "noncurrent", "marker", "upload"]
 
 
 def is_colder(storage_class: str, than: str) -> bool:
-    """Whether a rule may move a version from the class `than` to `storage_class`. Other classes count as STANDARD."""
+    """Return whether a lifecycle rule may move a version from the class `than` to `storage_class`. Classes that are not
+    in `COLDNESS` count as STANDARD."""
     return COLDNESS.get(storage_class, 0) > COLDNESS.get(than, 0)
 
 
 def slice_of_range(bucket_id: int, number: int, ranges: int) -> int:
-    """The slice whose holder scans the range `number` of this many `ranges`."""
+    """Return the slice that range `number` (out of `ranges`) of a bucket's lifecycle scan is assigned to. The steward
+    that owns this slice scans the range."""
     return (bucket_id + number * SLICES // ranges) % SLICES
 
 
 class SetLifecycle(Command[Done], frozen=True, tag="set_lifecycle"):
-    """Replace the lifecycle rules of a bucket (their encoding is defined by the API), or remove them (None).
+    """Replace the lifecycle rules of a bucket, or remove them if `rules` is None. The API defines their encoding.
 
-    A scan of the bucket is due at once. Unless `replaces` is None, it must equal `Bucket.lifecycle`. Refused:
+    A scan of the bucket becomes due immediately. If `replaces` is not None, it must equal `Bucket.lifecycle`. Refused:
     NoSuchBucket, BadSetting (over `RULES_BYTES_MAX`), RulesChanged, InvalidStorageClass (one of the `classes` that the
-    rules name does not exist).
+    rules reference does not exist).
     """
 
     bucket: str
@@ -73,16 +80,16 @@ class SetLifecycle(Command[Done], frozen=True, tag="set_lifecycle"):
 
 
 class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One thing that a rule ends at `due_ms`, with the facts that this depends on.
+    """One lifecycle action that is due at `due_ms`, with the preconditions that must still hold when it is applied.
 
-    * `current`: the version `revision` is deleted as by a client that names no version, if it is still current.
-    * `noncurrent`: the version is removed, if the newer version `successor` still exists, from whose creation its age
-      was counted, and if at least `newer` noncurrent versions are newer.
-    * `marker`: the delete marker `revision` is removed, if its key has no other version.
-    * `upload`: the upload `upload_id` is aborted.
+    * `current`: delete the version `revision` like a DELETE without a version id, if the version is still current.
+    * `noncurrent`: remove the version, if at least `newer` noncurrent versions are newer and the version `successor`
+      still exists. The version's age was counted from the creation of that successor.
+    * `marker`: remove the delete marker `revision`, if its key has no other version.
+    * `upload`: abort the upload `upload_id`.
 
     A version must still have the `tags`. With a `storage_class`, a `current` or `noncurrent` version moves to that
-    class instead, if the class exists and is colder than its own.
+    class instead, if the class exists and is colder than the version's class.
     """
 
     action: Action
@@ -97,8 +104,12 @@ class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ScanStep(msgspec.Struct, frozen=True, array_like=True):
-    """The scan that began at `began_ms` has examined `rows` more rows, and has itself skipped `locked` of them. It
-    continues at `cursor`, or is complete. With `ranges`, the rest of the scan is divided, and these are the cursors."""
+    """The progress of one step of the lifecycle scan that started at `began_ms`.
+
+    The step examined `rows` rows, and skipped `locked` of them because of object lock. The scan continues at `cursor`,
+    or is complete if that is None. If `ranges` is set, the rest of the scan is divided into key ranges that start at
+    these cursors.
+    """
 
     began_ms: int
     rows: int
@@ -110,15 +121,15 @@ class ScanStep(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Expire(Command[Expired], frozen=True, tag="expire"):
-    """Apply up to `EXPIRIES_MAX` expiries in order, and store the `step` of the scan that found them.
+    """Apply up to `EXPIRIES_MAX` lifecycle actions in order, and store the `step` of the scan that found them.
 
-    An expiry is skipped if its time has not certainly come, if one of its facts has changed, or if it would remove
-    a locked version. `lifecycle` names the rules, as in `Bucket`. Refused: NoSuchBucket, RulesChanged, BadCommand;
+    An action is skipped if it is not certainly due yet, if one of its preconditions has changed, or if it would remove
+    a locked version. `lifecycle` identifies the rules, as in `Bucket`. Refused: NoSuchBucket, RulesChanged, BadCommand,
     StaleSteward.
 
-    With a `range_number`, the step belongs to that range of a divided scan, and `epoch` is that of a share. The command
-    is then also refused (RulesChanged) if the range has ended, or is in another share. A step without that number ends
-    the division.
+    With a `range_number`, the step belongs to that range of a divided scan, and `epoch` is the epoch of the steward's
+    share. The command is then also refused (RulesChanged) if the range is finished, or belongs to another share. A step
+    without a `range_number` cancels the division into ranges.
     """
 
     bucket: str
@@ -137,8 +148,12 @@ class Expire(Command[Expired], frozen=True, tag="expire"):
 
 
 class RestoreObject(Command[Restored], frozen=True, tag="restore_object"):
-    """Make the current version, or the version `which`, readable in its archive until the midnight after `days` days of
-    `day_ms`. This replaces an earlier end. Refused: as SetTags, InvalidObjectState (not in an archive), BadCommand."""
+    """Temporarily make an archived version readable: the current version, or the version `which`.
+
+    The version stays readable until the midnight after `days` days, each of which lasts `day_ms`. This replaces the
+    expiry of an earlier restore. Refused: InvalidObjectState (the version is not archived), BadCommand, and the
+    refusals of `SetTags`.
+    """
 
     bucket: str
     key: str
@@ -146,7 +161,7 @@ class RestoreObject(Command[Restored], frozen=True, tag="restore_object"):
     day_ms: int
     which: Which | None = None
 
-    level_min, heavy, grows = 3, False, False  # a full disk must not keep a client from its data
+    level_min, heavy, grows = 3, False, False  # clients must be able to read their data even if a disk is full
 
     @property
     def changed_keys(self) -> tuple[str]:

@@ -1,4 +1,4 @@
-"""Commands of object lock."""
+"""Commands for S3 Object Lock: bucket configuration, retention and legal holds."""
 
 from typing import ClassVar
 
@@ -9,7 +9,7 @@ from metaraft.protocol.results import ObjectDone
 
 
 class SetBucketLock(Command[Done], frozen=True, tag="set_bucket_lock"):
-    """Enable object lock on a bucket for good, and replace its default retention. Existing versions do not change.
+    """Permanently enable object lock on a bucket, and replace its default retention. Existing versions do not change.
     Refused: NoSuchBucket, InvalidBucketState (versioning is not enabled), InvalidRetentionPeriod."""
 
     bucket: str
@@ -33,7 +33,7 @@ class SetRetention(Command[ObjectDone], frozen=True, tag="set_retention"):
     sender_version: str = ""
 
     added: ClassVar = {"sender_version": 4}
-    level_min, heavy, grows = 3, False, False  # a full disk must not keep a client from extending a retention
+    level_min, heavy, grows = 3, False, False  # clients must be able to extend a retention even if a disk is full
 
     @property
     def changed_keys(self) -> tuple[str]:

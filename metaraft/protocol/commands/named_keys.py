@@ -1,4 +1,4 @@
-"""Commands on named keys, and on the object keys that they wrap."""
+"""Commands that manage named encryption keys (KMS keys), and the object keys that they wrap."""
 
 import msgspec
 
@@ -8,20 +8,21 @@ from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey, Wrapped
 from metaraft.protocol.results import ObjectDone
 
 NAMED_KEYS_MAX = 10_000
-"""Named keys of a cluster (one for each bucket)."""
+"""The maximum number of named encryption keys in a cluster, which allows one key for each bucket."""
 
 KEY_VERSIONS_MAX = 16
-"""Versions of one key that are in use."""
+"""The maximum number of versions of one named key that can be in use."""
 
 KEY_USERS_MAX = 100
-"""Users that one key lists."""
+"""The maximum number of users that one named key can list."""
 
 REWRAPS_MAX = 256
-"""Wrapped keys in one command, which bounds the time to apply it."""
+"""The maximum number of object keys that one `RewrapKeys` replaces, which bounds the time to apply it."""
 
 
 class AddNamedKey(Command[Done], frozen=True, tag="add_named_key"):
-    """Create a key with one version. Refused: NamedKeyExists, InvalidArgument, TooManyNamedKeys."""
+    """Create a named encryption key with its first version. Refused: NamedKeyExists, InvalidArgument,
+    TooManyNamedKeys."""
 
     name: str
     key_id: str
@@ -33,7 +34,8 @@ class AddNamedKey(Command[Done], frozen=True, tag="add_named_key"):
 
 
 class ChangeNamedKey(Command[Done], frozen=True, tag="change_named_key"):
-    """Replace the properties that are not None. Refused: NoSuchNamedKey, InvalidArgument."""
+    """Change the properties of a named key. A field that is None stays unchanged. Refused: NoSuchNamedKey,
+    InvalidArgument."""
 
     name: str
     enabled: bool | None = None
@@ -44,8 +46,10 @@ class ChangeNamedKey(Command[Done], frozen=True, tag="change_named_key"):
 
 
 class RotateNamedKey(Command[Done], frozen=True, tag="rotate_named_key"):
-    """Add a newest version, and delete the unused versions that an earlier rotation has replaced.
-    Refused: NoSuchNamedKey, NamedKeyDisabled, InvalidArgument, TooManyKeyVersions. Unavailable: NamedKeyChanged."""
+    """Add a new version to a named key, and delete the unused versions that earlier rotations have replaced.
+
+    Refused: NoSuchNamedKey, NamedKeyDisabled, InvalidArgument, TooManyKeyVersions. Unavailable: NamedKeyChanged.
+    """
 
     name: str
     key_id: str
@@ -55,8 +59,8 @@ class RotateNamedKey(Command[Done], frozen=True, tag="rotate_named_key"):
 
 
 class ResealNamedKey(Command[Done], frozen=True, tag="reseal_named_key"):
-    """Replace the sealed values of the key `old` by those of `new`, which has the same secrets under another cluster
-    key. Refused: NoSuchNamedKey, InvalidArgument. Unavailable: NamedKeyChanged."""
+    """Replace the encrypted secrets of the named key `old` with the values in `new`, which are the same secrets
+    encrypted with another cluster key. Refused: NoSuchNamedKey, InvalidArgument. Unavailable: NamedKeyChanged."""
 
     old: NamedKey
     new: NamedKey
@@ -65,8 +69,8 @@ class ResealNamedKey(Command[Done], frozen=True, tag="reseal_named_key"):
 
 
 class RemoveNamedKey(Command[Done], frozen=True, tag="remove_named_key"):
-    """Delete a key. With `in_use` also if objects use it, which are then unreadable for good.
-    Refused: NoSuchNamedKey, InvalidArgument, NamedKeyInUse, ObjectLocked."""
+    """Delete a named key. With `in_use`, the key is deleted even if objects use it, which makes them permanently
+    unreadable. Refused: NoSuchNamedKey, InvalidArgument, NamedKeyInUse, ObjectLocked."""
 
     name: str
     in_use: bool = False
@@ -75,7 +79,8 @@ class RemoveNamedKey(Command[Done], frozen=True, tag="remove_named_key"):
 
 
 class Rewrap(msgspec.Struct, frozen=True, array_like=True):
-    """Replace `old` by `new` in the version or upload that `FindOutdatedKeys` has named `row`."""
+    """The replacement of the wrapped object key `old` by `new` in one version or upload. `row` identifies the version
+    or upload, as returned by `FindOutdatedKeys`."""
 
     row: bytes
     old: WrappedKey
@@ -83,8 +88,8 @@ class Rewrap(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RewrapKeys(Command[Done], frozen=True, tag="rewrap_keys"):
-    """Replace wrapped keys, also of locked versions. A replacement is skipped if its row has changed, or if its key
-    cannot be used."""
+    """Replace the wrapped object keys of versions and uploads, including locked versions. A replacement is skipped if
+    its row has changed, or if its named key cannot be used."""
 
     rewraps: tuple[Rewrap, ...]
     epoch: int = 0
@@ -93,13 +98,14 @@ class RewrapKeys(Command[Done], frozen=True, tag="rewrap_keys"):
 
     @property
     def changed_keys(self) -> tuple[()]:
-        return ()  # both wrapped keys give the same object key
+        return ()  # the unwrapped object key stays the same
 
 
 class SetObjectKey(Command[ObjectDone], frozen=True, tag="set_object_key"):
-    """Replace the wrapped key `old` of the current version, or of the version `which`, by `new` in the mode `kms`.
+    """Switch a version to SSE-KMS with another named key, by replacing its wrapped object key `old` with `new`. Applies
+    to the current version, or to the version `which`.
 
-    The result and the refusals are those of SetTags, plus ObjectLocked, NoSuchNamedKey and NamedKeyDisabled.
+    The result and the refusals are those of `SetTags`, plus ObjectLocked, NoSuchNamedKey and NamedKeyDisabled.
     Unavailable: SourceChanged, NamedKeyChanged.
     """
 

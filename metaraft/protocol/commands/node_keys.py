@@ -8,9 +8,10 @@ from metaraft.protocol.node_keys import NODE_KEYS_LEVEL, HostState, SharedFiles
 
 
 class SetRegistry(Command[Done], frozen=True, tag="set_register"):
-    """Replace the registry by its next revision, and forget the states of hosts whose keys it revokes.
+    """Replace the registry of node keys with its next revision, and delete the stored states of the hosts whose keys it
+    revokes.
 
-    Refused: TrustChanged if another revision came first; InvalidArgument.
+    Refused: TrustChanged if another update was committed first; InvalidArgument.
     """
 
     registry: Registry = msgspec.field(name="register")
@@ -19,9 +20,10 @@ class SetRegistry(Command[Done], frozen=True, tag="set_register"):
 
 
 class SetSharedFiles(Command[Done], frozen=True, tag="set_shared_files"):
-    """Replace the shared files by their next revision.
+    """Replace the files that all hosts share with their next revision.
 
-    Refused: TrustChanged if another revision came first, or unless the recipients are exactly those of the registry.
+    Refused: TrustChanged if another update was committed first, or if the recipients of the files differ from the
+    recipients in the registry.
     """
 
     files: SharedFiles
@@ -30,7 +32,8 @@ class SetSharedFiles(Command[Done], frozen=True, tag="set_shared_files"):
 
 
 class SetHostState(Command[Done], frozen=True, tag="set_host_state"):
-    """Refused: TrustChanged if the registry lacks the recipient."""
+    """Store a host's report of which shared files it has applied. Refused: TrustChanged if the registry does not list
+    the host's public key (`recipient`)."""
 
     state: HostState
 

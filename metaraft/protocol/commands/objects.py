@@ -15,7 +15,7 @@ from metaraft.protocol.replication import VersionOrigin
 from metaraft.protocol.results import ObjectDone, ObjectsDeleted
 
 DELETIONS_MAX = 250
-"""Deletions in one command, which bounds the time to apply it."""
+"""The maximum number of deletions in one `DeleteObjects`, which bounds the time to apply it."""
 
 type ObjectAccess = tuple[str, Acl | None, dict[str, str]] | None
 """The properties of a version that authorization can depend on: owner, ACL and tags. None: there is no such version."""
@@ -40,13 +40,15 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
 class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     """Create a new current version of a key.
 
-    If versioning is enabled, the version is added to the older ones. Otherwise it replaces the key's null version.
-    It gets the bucket's default retention, unless `lock` has a retention. A `lock` may be refused as in SetRetention.
-    With an `origin` it is a replica, and is refused (ReplicaSuperseded) unless it follows the key's newest version.
+    If versioning is enabled, the version is added to the older versions. Otherwise it replaces the key's null version.
+    It gets the bucket's default retention, unless `lock` has a retention. A `lock` may be refused as in `SetRetention`.
+    With an `origin`, the version is replicated from another site, and is refused (ReplicaSuperseded) unless it is newer
+    than the key's newest version.
 
-    Refused: NoSuchBucket (also if the bucket of that name has another id than `bucket_id`), PreconditionFailed,
+    Refused: NoSuchBucket (also if the bucket with that name has an id other than `bucket_id`), PreconditionFailed,
     InvalidKey, InvalidOwner, BadAcl, BadBody (sizes or acknowledgements do not match the references). Unavailable:
-    PutAgain (an acknowledgement is below the horizon, or the disks that acknowledged a chunk are not durable).
+    PutAgain (an acknowledgement is older than the garbage collection horizon, or the disks that acknowledged a chunk do
+    not make it durable).
     """
 
     bucket: str
@@ -68,9 +70,10 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     encryption: Encryption | None = None
     origin: VersionOrigin | None = None
     storage_class: str = ""
-    """The name of a class that is defined (InvalidStorageClass), or empty for STANDARD."""
+    """The name of a defined storage class, or empty for STANDARD. Other names are refused with InvalidStorageClass."""
     original: Original | None = None
-    """What the version keeps of its original. `metaraft.state.originals` has the rules and their refusals."""
+    """The attributes that an imported version keeps from its source store, such as its version id.
+    `metaraft.state.originals` has the rules and their refusals."""
 
     added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "origin": 3, "storage_class": 3, "original": 5}
     level_min, heavy, grows = 1, False, True
@@ -111,7 +114,7 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     lock: Lock | None = None
     encryption: Encryption | None = None
     storage_class: str = ""
-    """As in PutObject; the source's class is never copied."""
+    """The storage class of the copy, or empty for STANDARD. The source's class is never copied."""
 
     added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "storage_class": 3}
     level_min, heavy, grows = 1, True, True
@@ -140,7 +143,7 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     bypass: bool = False
     origin: VersionOrigin | None = None
     original: Original | None = None
-    """As in PutObject, for a new delete marker."""
+    """The attributes that an imported delete marker keeps from its source store, as in `PutObject`."""
 
     added: ClassVar = {"bypass": 3, "origin": 3, "original": 5}
     level_min, heavy, grows = 1, False, False
@@ -151,8 +154,8 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
 
 
 class Deletion(msgspec.Struct, frozen=True, array_like=True):
-    """One deletion of `DeleteObjects`. With `checks_access`, its authorization depended on the version to delete, and
-    `access` is what that version had."""
+    """One deletion in a `DeleteObjects` command. `checks_access` means that its authorization depended on the version
+    to delete. `access` then has the owner, ACL and tags that the version had at that time."""
 
     key: str
     condition: Condition = Condition()
@@ -163,11 +166,11 @@ class Deletion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DeleteObjects(Command[ObjectsDeleted], frozen=True, tag="delete_objects"):
-    """Apply up to `DELETIONS_MAX` deletions in order, each like a `DeleteObject` with a result of its own.
+    """Apply up to `DELETIONS_MAX` deletions in order. Each works like a `DeleteObject` and has its own result.
 
-    None stands for a deletion that the client leaves out, so that the numbers of the others are equal in each attempt.
-    A deletion whose `access` has changed is left out too, and so are the later deletions of its key. Refused:
-    NoSuchBucket, BadCommand.
+    None is a placeholder for a deletion that the caller omits, so that the other deletions have the same index in each
+    attempt. A deletion whose `access` has changed is omitted too, and so are the later deletions of the same key.
+    Refused: NoSuchBucket, BadCommand.
     """
 
     bucket: str
@@ -191,7 +194,7 @@ class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     which: Which | None = None
     condition: Condition = Condition()
     sender_version: str = ""
-    """If another site replicates the change, the revision that the version has there, in 16 hex digits."""
+    """For a change that is replicated from another site, the revision of the version at that site, as 16 hex digits."""
 
     added: ClassVar = {"condition": 3, "sender_version": 4}
     level_min, heavy, grows = 1, False, True

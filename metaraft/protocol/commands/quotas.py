@@ -5,7 +5,8 @@ from metaraft.protocol.quotas import QuotaKind
 
 
 class SetQuota(Command[Done], frozen=True, tag="set_quota"):
-    """Change the limits that are not None. With both UNLIMITED the quota is removed.
+    """Set the quota of a bucket or user. A limit that is None stays unchanged. If both limits are UNLIMITED, the quota
+    is removed.
 
     Refused: NoSuchBucket, NoSuchUser, InvalidArgument (a negative limit, a user without an account of its own, or too
     many parts to count).
@@ -20,7 +21,8 @@ class SetQuota(Command[Done], frozen=True, tag="set_quota"):
 
 
 class SetRates(Command[Done], frozen=True, tag="set_rates"):
-    """Change the rate limits that are not None; 0 removes one. Refused: NoSuchBucket, NoSuchUser, InvalidArgument."""
+    """Set the rate limits of a bucket or user. None leaves a limit unchanged, and 0 removes it. Refused: NoSuchBucket,
+    NoSuchUser, InvalidArgument."""
 
     kind: QuotaKind
     name: str

@@ -1,4 +1,5 @@
-"""Commands of bucket replication: set the rules, and record what the steward has done about them."""
+"""Commands for bucket replication, which set the rules and record the steward's progress. A link connects one bucket to
+one replication target."""
 
 from typing import ClassVar
 
@@ -9,17 +10,18 @@ from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.replication import Delivery, Difference, Position, Rules
 
 RULES_BYTES_MAX = 960 * KIB
-"""The encoded rules of a bucket. They fit into one command."""
+"""The maximum size of a bucket's encoded replication rules. The rules must fit into one command."""
 
 ROWS_MAX = 250
-"""Versions that one `AdvanceLink` examines, which bounds the time to apply it."""
+"""The maximum number of versions that one `AdvanceLink` examines, which bounds the time to apply it."""
 
 
 class SetReplication(Command[Done], frozen=True, tag="set_replication"):
-    """Replace the replication rules of a bucket, or remove them (None). A target that stays keeps its backlog.
+    """Replace the replication rules of a bucket, or remove them if `rules` is None. A target that the new rules still
+    use keeps its backlog.
 
-    Unless `replaces` is None, it must equal the present `document`; empty means that there are no rules. Refused:
-    NoSuchBucket, NoSuchTarget, NoVersioning, InvalidRequest (too large, too many links), RulesChanged.
+    If `replaces` is not None, it must equal the current `document`; an empty `replaces` means that there must be no
+    rules. Refused: NoSuchBucket, NoSuchTarget, NoVersioning, InvalidRequest (too large, too many links), RulesChanged.
     """
 
     bucket: str
@@ -34,7 +36,8 @@ class SetReplication(Command[Done], frozen=True, tag="set_replication"):
 
 
 class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):
-    """Take one step of the search for existing versions, or of deleting a removed link. Refused: StaleSteward."""
+    """Run one batch of background work on a replication link: scan for existing versions to replicate, or delete the
+    rows of a removed link. Refused: StaleSteward."""
 
     link: int
     epoch: int = 0
@@ -43,9 +46,13 @@ class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):
 
 
 class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
-    """Record an attempt to send a version of the backlog, which had the `turn` then. A version leaves the backlog
-    unless it is still pending, there is an `error`, or it has another turn by now. If its replica `is_missing`, it
-    is sent again. Refused: StaleSteward."""
+    """Record the outcome of an attempt to replicate a version in the backlog. `turn` is the value that the backlog
+    entry had when the attempt started.
+
+    The version leaves the backlog, unless it is still pending, there is an `error`, or the entry's `turn` has changed
+    meanwhile. If `is_missing` reports that the target lacks the replica, the version is sent again. Refused:
+    StaleSteward.
+    """
 
     key: str
     revision: int
@@ -64,7 +71,8 @@ class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
 
 
 class NoteDeliveries(Command[Done], frozen=True, tag="note_deliveries"):
-    """Apply some dozen `notes` in their order. Only this command's epoch counts. Refused: StaleSteward."""
+    """Apply a batch of a few dozen `NoteDelivery` commands in order. Only the epoch of the batch is checked. Refused:
+    StaleSteward."""
 
     notes: tuple[NoteDelivery, ...]
     epoch: int = 0
@@ -77,7 +85,8 @@ class NoteDeliveries(Command[Done], frozen=True, tag="note_deliveries"):
 
 
 class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
-    """Record why a steward cannot use a link's target, or (empty) that it can. Refused: StaleSteward."""
+    """Record why a steward cannot use the target of a replication link. An empty `error` clears the record. Refused:
+    StaleSteward."""
 
     link: int
     error: str
@@ -88,8 +97,8 @@ class NoteLinkError(Command[Done], frozen=True, tag="note_link_error"):
 
 
 class RecheckKey(Command[Done], frozen=True, tag="recheck_key"):
-    """Put the newest replicated version of a key back into the backlog. A previous steward sends this command if one of
-    its requests may have reached the target late, so the command has no epoch."""
+    """Put the newest replicated version of a key back into the replication backlog. A steward that has been replaced
+    sends this command if one of its requests may have reached the target late, so the command has no epoch."""
 
     link: int
     key: str
@@ -102,7 +111,8 @@ class RecheckKey(Command[Done], frozen=True, tag="recheck_key"):
 
 
 class AskLinks(Command[Done], frozen=True, tag="ask_links"):
-    """Have the steward check the targets of a bucket, and retry the failed versions at once. Refused: NoSuchBucket."""
+    """Request that the steward checks the replication targets of a bucket, and retries the failed versions immediately.
+    Refused: NoSuchBucket."""
 
     bucket: str
 
@@ -111,8 +121,11 @@ class AskLinks(Command[Done], frozen=True, tag="ask_links"):
 
 
 class NoteLinkChecked(Command[Done], frozen=True, tag="note_link_checked"):
-    """Record that the request `asked` is done for the steward's slices, or for all slices if the link `still_fails`.
-    If the target `has_lost` a replica, a verification begins. Refused: StaleSteward."""
+    """Record that a steward has completed the target check with the request number `asked`.
+
+    The record applies to the steward's own slices, or to all slices if `still_fails` is set. If `has_lost` reports that
+    the target has lost a replica, a verification starts. Refused: StaleSteward.
+    """
 
     link: int
     asked: int = 0
@@ -125,8 +138,11 @@ class NoteLinkChecked(Command[Done], frozen=True, tag="note_link_checked"):
 
 
 class VerifyLinks(Command[Done], frozen=True, tag="verify_links"):
-    """Begin a verification of a bucket's link to `target`, or (empty) of all its links. One that is in progress with
-    the same options continues. With `cancels`, end it and forget its result. Refused: NoSuchBucket, NoSuchRule."""
+    """Start verifying the replicas of a bucket at `target`, or at all of its targets if `target` is empty.
+
+    A running verification with the same options continues. With `cancels`, stop the verification and delete its result
+    instead. Refused: NoSuchBucket, NoSuchRule.
+    """
 
     bucket: str
     target: str = ""
@@ -140,7 +156,8 @@ class VerifyLinks(Command[Done], frozen=True, tag="verify_links"):
 
 
 class ReplicaRepair(msgspec.Struct, frozen=True, array_like=True):
-    """A version to send again. With a `replica_id`, that replica only needs the version's tags and lock."""
+    """A version that must be replicated again. If `replica_id` is set, only the version's tags and lock must be sent to
+    that existing replica."""
 
     key: str
     revision: int
@@ -148,8 +165,8 @@ class ReplicaRepair(msgspec.Struct, frozen=True, array_like=True):
 
 
 class NoteVerified(Command[Done], frozen=True, tag="note_verified"):
-    """Record a step of a verification, unless that has another `turn` by now. `unsendable` is the link's counter before
-    the step. Refused: StaleSteward."""
+    """Record one step of the verification of a replication link. The step is ignored if the verification's `turn` has
+    changed meanwhile. `unsendable` is the value of the link's counter before the step. Refused: StaleSteward."""
 
     link: int
     turn: int

@@ -1,7 +1,8 @@
-"""Commands that store the content of a queued version again. `metaraft.state.rewrites` has the rules.
+"""Commands that rewrite the content of a queued version, for example to encrypt or compress it.
+`metaraft.state.rewrites` has the rules.
 
-They name the version by its key and revision. Refused: NoSuchBucket, StaleSteward; NotQueued if the version is gone,
-rewritten, or has another goal by now.
+They identify the version by its key and revision. Refused: NoSuchBucket, StaleSteward; NotQueued if the version has
+been deleted or rewritten, or if its target format has changed.
 """
 
 from typing import ClassVar
@@ -12,19 +13,23 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import ChunkRef, Inline, Scheme
 
 STAGED_ROWS_MAX = 1000
-"""Rows of chunks, stripes and fragments that one `StagePart` may write, which bounds the time to apply it."""
+"""The maximum number of chunk, stripe and fragment rows that one `StagePart` may write, which bounds the time to apply
+it."""
 
 ATTEMPT_BYTES = 16
 
 
 def staged_references_max(scheme: Scheme) -> int:
-    """The most references in one `StagePart`."""
+    """Return the maximum number of chunk references that one `StagePart` may contain under this scheme."""
     return STAGED_ROWS_MAX // (1 + scheme.disks)
 
 
 class EncryptExisting(Command[Done], frozen=True, tag="encrypt_existing"):
-    """Have all plain versions of a bucket encrypted as its new objects are, for as long as the bucket encrypts those.
-    Refused: NoSuchBucket; InvalidBucketState if the bucket does not encrypt new objects."""
+    """Request that all unencrypted versions of a bucket are encrypted with the bucket's default encryption. The request
+    stays in force as long as the bucket has default encryption.
+
+    Refused: NoSuchBucket; InvalidBucketState if the bucket does not encrypt new objects.
+    """
 
     bucket: str
 
@@ -32,14 +37,17 @@ class EncryptExisting(Command[Done], frozen=True, tag="encrypt_existing"):
 
 
 class StagePart(Command[Done], frozen=True, tag="stage_part"):
-    """Add the references of the part `number`, from its reference `start` on, to the draft `attempt` of a version.
+    """Add chunk references to the draft of a version that is being rewritten. `attempt` identifies the draft. The
+    references belong to the part `number`, starting at the reference index `start`.
 
-    Parts are staged in order. A `start` of 0 begins the part again, and the first part under a new `attempt` begins a
-    new draft. A draft that encrypts has an `encryption`, and encrypted new chunks come with the `seal` of their part.
-    `compress` and `decompress` repeat the goal; with either, `offset` is the position of the references in their part.
-    Any other draft repeats the version's references; it needs no `chunks` for a part that has the `scheme` already.
+    Parts are staged in order. A `start` of 0 restarts the part, and the first part of a new `attempt` starts a new
+    draft. A draft that encrypts has an `encryption`, and newly encrypted chunks come with the `seal` of their part.
+    `compress` and `decompress` must match the goal of the rewrite; with either, `offset` is the position of the
+    references in their part. Any other draft repeats the version's references, and needs no `chunks` for a part that
+    already has the `scheme`.
 
-    Refused also: DraftChanged if the draft does not continue here, BadBody, BadCommand. Unavailable: PutAgain.
+    Also refused: DraftChanged if this command does not continue where the draft ends, BadBody, BadCommand. Unavailable:
+    PutAgain.
     """
 
     bucket: str
@@ -64,10 +72,11 @@ class StagePart(Command[Done], frozen=True, tag="stage_part"):
 
 
 class Rewrite(Command[Done], frozen=True, tag="rewrite"):
-    """Replace the content of a version by its complete draft `attempt`, or an inline body by `inline`. A version that
-    is to be encrypted gets the `encryption`. All else stays, also under object lock.
+    """Finish a rewrite: replace the content of a version with its complete draft `attempt`, or replace an inline body
+    with `inline`. A version that is being encrypted gets the `encryption`. Its other attributes do not change, and
+    object lock does not prevent the rewrite.
 
-    Refused also: DraftChanged, BadBody, an unusable key; NotDurable if the draft has lost too many disks, which
+    Also refused: DraftChanged, BadBody, an unusable named key; NotDurable if the draft has lost too many disks, which
     discards the draft.
     """
 
@@ -87,8 +96,11 @@ class Rewrite(Command[Done], frozen=True, tag="rewrite"):
 
 
 class NoteRewriteError(Command[Done], frozen=True, tag="note_rewrite_error"):
-    """Store why a version could not be rewritten; with an empty `key`, why no version of the steward's slices
-    can. An empty `message` then says that the obstacle has gone."""
+    """Record why a version could not be rewritten.
+
+    With an empty `key`, the error applies to all versions in the steward's slices, and an empty `message` clears that
+    error.
+    """
 
     bucket: str
     key: str

@@ -1,16 +1,17 @@
-"""The command that ends a session of the console before it expires."""
+"""The command that signs out a web console session before it expires."""
 
 from metaraft.protocol.command_and_query import Command, Done
 
 SIGN_OUTS_MAX = 100
-"""Ended sessions of one owner that are stored. An additional one also ends that owner's oldest sessions."""
+"""The maximum number of signed-out sessions that are stored for one owner. Beyond this limit, a sign-out also
+invalidates the owner's oldest sessions."""
 
 ID_BYTES = 16
 
 
 class SignOut(Command[Done], frozen=True, tag="sign_out"):
-    """End a session that would last until `expires_s`. `owner` and `session` are hashes of `ID_BYTES`. Refused:
-    BadCommand."""
+    """Invalidate a console session that would otherwise last until `expires_s`. `owner` and `session` are hashes of
+    `ID_BYTES` bytes. Refused: BadCommand."""
 
     owner: bytes
     session: bytes

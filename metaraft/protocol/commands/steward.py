@@ -24,11 +24,13 @@ class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
 
 
 class RenewShare(Command[ShareGranted], frozen=True, tag="renew_share"):
-    """Do what `AcquireLease` does with `lease_epoch`, and renew the share of `epoch`, or get a first one. The share
-    stays as it is while its steward `is_working`. Refused: BadCommand.
+    """Acquire or renew the steward's lease and its share of the background work in one command.
 
-    An idle steward sends `rest_ms`, and its lease and share then last that much longer. A renewal without `rest_ms`
-    ends the rest of all stewards.
+    `lease_epoch` works like the epoch of `AcquireLease`. `epoch` identifies the share to renew; a steward without a
+    share gets its first share. The share does not change while `is_working` is set. Refused: BadCommand.
+
+    An idle steward sends `rest_ms`, which extends its lease and its share by that time. A renewal without `rest_ms`
+    cancels this extension for all stewards.
     """
 
     holder: str
@@ -43,8 +45,8 @@ class RenewShare(Command[ShareGranted], frozen=True, tag="renew_share"):
 
 
 class ReserveTime(Command[TimeReserved], frozen=True, tag="reserve_time"):
-    """Reserve the next free span of time in which a steward alone may use the limit named `rate`. Refused: BadCommand,
-    StaleSteward."""
+    """Reserve the next free time span of `span_ms` in which only this steward may use the cluster-wide rate limit named
+    `rate`. Refused: BadCommand, StaleSteward."""
 
     rate: str
     span_ms: int
@@ -55,7 +57,8 @@ class ReserveTime(Command[TimeReserved], frozen=True, tag="reserve_time"):
 
 
 class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
-    """Store the steward's progress, for the next steward and the operator. Refused: StaleSteward."""
+    """Store the steward's repair progress, so that the next steward can resume and the operator can see it. Refused:
+    StaleSteward."""
 
     progress: RepairProgress
     epoch: int = 0
@@ -65,7 +68,8 @@ class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
 
 
 class ReportSlices(Command[Done], frozen=True, tag="report_slices"):
-    """Store the progress of a scan in slices of the share with this epoch. Refused: StaleSteward, BadCommand."""
+    """Store the progress of a replica scan for some slices of the steward's share, which `epoch` identifies. Refused:
+    StaleSteward, BadCommand."""
 
     slices: tuple[SliceScan, ...]
     epoch: int = 0
@@ -75,9 +79,11 @@ class ReportSlices(Command[Done], frozen=True, tag="report_slices"):
 
 
 class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
-    """Store the number of referenced chunks with too few replicas. The count began at `revision`, and `lost` of the
-    chunks have no replica. The number stays stored until a count finds no such chunk. Refused: StaleSteward;
-    DisksChanged if a disk was replaced after `revision`."""
+    """Store the number of under-replicated chunks that a replica scan has found.
+
+    The scan started at `revision`, and `lost` of the chunks have no replica at all. The number stays stored until a
+    scan finds no such chunk. Refused: StaleSteward; DisksChanged if a disk was replaced after `revision`.
+    """
 
     revision: int
     chunks: int
@@ -89,8 +95,11 @@ class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicat
 
 
 class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
-    """Raise the replicated feature level by one. Refused: UnknownLevel. The leader also refuses a level that some
-    member does not know, because that member would stop when it applies this command."""
+    """Raise the cluster's feature level by one. Refused: UnknownLevel.
+
+    The leader also refuses a level that some member does not support, because that member would stop when it applies
+    this command.
+    """
 
     level: int
 
@@ -98,8 +107,8 @@ class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
 
 
 class ConfirmClock(Command[Done], frozen=True, tag="confirm_clock"):
-    """An operator states that the leader's wall clock is right, which showed `wall_ms`. The counted time is set to that
-    clock (`metaraft.protocol.clock`). Refused: ClockChanged."""
+    """Record an operator's confirmation that the leader's wall clock, which showed `wall_ms`, is correct. The counted
+    time is set to the wall clock (`metaraft.protocol.clock`). Refused: ClockChanged."""
 
     wall_ms: int
 
@@ -107,8 +116,11 @@ class ConfirmClock(Command[Done], frozen=True, tag="confirm_clock"):
 
 
 class Resume(Command[Done], frozen=True, tag="resume"):
-    """End the pause of a restored cluster. A restore keeps the level of its backup, so this works at any level. Below
-    level 4 the leader refuses it (UnknownLevel) unless all members know level 4, and with it this command."""
+    """Resume a cluster that has been paused since it was restored from a backup.
+
+    A restore keeps the feature level of its backup, so this command works at any level. Below level 4, the leader
+    refuses it (UnknownLevel) unless all members support level 4, which introduced the command.
+    """
 
     level_min, heavy, grows = 1, False, False
 

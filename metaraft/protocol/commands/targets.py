@@ -1,4 +1,4 @@
-"""Commands that create, change and remove targets."""
+"""Commands that create, change and remove targets, the external destinations of notifications and replication."""
 
 from metaraft.protocol.command_and_query import Command, Done
 from metaraft.protocol.targets import (
@@ -7,8 +7,8 @@ from metaraft.protocol.targets import (
 
 
 class SetTarget(Command[Done], frozen=True, tag="set_target"):
-    """Create a target if its `revision` is 0. Otherwise replace the target of that name and revision; the
-    followers of its subscriptions then start again, with the new settings.
+    """Create a target if its `revision` is 0. Otherwise replace the target with that name and revision; delivery for
+    its subscriptions then restarts with the new settings.
 
     Refused: InvalidArgument, TargetExists, TooManyTargets, NoSuchTarget, TargetChanged.
     """
@@ -23,7 +23,7 @@ class SetTarget(Command[Done], frozen=True, tag="set_target"):
 
 
 class RemoveTarget(Command[Done], frozen=True, tag="remove_target"):
-    """Refused: NoSuchTarget; TargetInUse while it has a subscription."""
+    """Remove a target. Refused: NoSuchTarget; TargetInUse while the target has a subscription."""
 
     name: str
 

@@ -1,4 +1,5 @@
-"""Transactions, which apply several commands on objects together or not at all, and the commands made for them."""
+"""Transactions, which apply several object commands atomically, and the commands that were designed for use in
+transactions."""
 
 from metaraft.protocol.command_and_query import Command
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject, SetTags
@@ -7,20 +8,20 @@ from metaraft.protocol.model import Which
 from metaraft.protocol.results import ObjectDone, Transacted
 
 OPERATIONS_MAX = 100
-"""Operations of one transaction (DynamoDB allows as many)."""
+"""The maximum number of operations in one transaction. DynamoDB has the same limit."""
 
 PIECES_MAX = 10_000
-"""Full chunks and parts in the objects that one transaction writes, which bounds the time to apply it (one
-upload has at most as many parts)."""
+"""The maximum total number of full chunks and parts in the objects that one transaction writes. It bounds the time to
+apply the transaction, and equals the part limit of one upload."""
 
 
 class CheckObject(Command[ObjectDone], frozen=True, tag="check_object"):
-    """Evaluate a condition on the current version of a key, or on the version `which`, and change nothing.
-    `bucket` may be an alias.
+    """Evaluate a condition on the current version of a key, or on the version `which`, without changing anything.
+    `bucket` may be a snapshot alias.
 
-    The result describes that version. Without one, or for a delete marker, it has an empty ETag and `existed` is False.
-    Refused: NoSuchBucket, PreconditionFailed. Unavailable: SourceChanged if `revision` or `tags` are given, and the
-    version does not have them.
+    The result describes that version. If there is no version, or it is a delete marker, the result has an empty ETag
+    and `existed` is False. Refused: NoSuchBucket, PreconditionFailed. Unavailable: SourceChanged if `revision` or
+    `tags` are given and do not match the version.
     """
 
     bucket: str
@@ -35,14 +36,15 @@ class CheckObject(Command[ObjectDone], frozen=True, tag="check_object"):
 
 
 class RenameObject(Command[ObjectDone], frozen=True, tag="rename_object"):
-    """Make the current version of `source_key` the current version of `key`, and delete `source_key` like DeleteObject.
+    """Make the current version of `source_key` the current version of `key`, and delete `source_key` like
+    `DeleteObject`.
 
-    The new version has its own revision and time, and the bucket's default retention. All else is that of the source.
-    With versioning the source's versions stay under their key, behind a delete marker that belongs to `owner`. A rename
-    onto the same key only evaluates the conditions. The result describes the new version.
+    The new version has its own revision and time, and the bucket's default retention. It inherits all other attributes
+    from the source. With versioning, the source's versions stay under their key, behind a delete marker that belongs to
+    `owner`. A rename onto the same key only evaluates the conditions. The result describes the new version.
 
-    `source_revision` is as in CopyObject. Refused: NoSuchBucket, NoSuchKey, PreconditionFailed, InvalidKey,
-    InvalidOwner, an unusable named key; QuotaExceeded only if the source's version stays.
+    `source_revision` works as in `CopyObject`. Refused: NoSuchBucket, NoSuchKey, PreconditionFailed, InvalidKey,
+    InvalidOwner, an unusable named key; QuotaExceeded only if the source's version is kept.
     """
 
     bucket: str
@@ -64,19 +66,21 @@ type Operation = PutObject | CopyObject | CompleteUpload | DeleteObject | SetTag
 
 
 class Transact(Command[Transacted], frozen=True, tag="transact"):
-    """Apply up to `OPERATIONS_MAX` operations in order. Each sees the effects of those before it.
+    """Apply up to `OPERATIONS_MAX` operations atomically and in order. Each operation sees the effects of the earlier
+    ones.
 
-    Each operation takes its own revisions, and all have one time. If one fails, none has an effect, and the result is
-    its error with its number as the detail `operation`. An upload that is already completed gives NoSuchUpload.
+    Each operation gets its own revisions, and all share one timestamp. If an operation fails, none has an effect, and
+    the result is that error, with the operation's index in the detail `operation`. Completing an upload that is already
+    completed fails with NoSuchUpload.
 
-    A PutObject may stand for a copy that stores its bytes again. `copies` then has a check of the copy's source, under
-    the number of the operation, and feeds record a copy.
+    A `PutObject` may represent a copy whose bytes were stored again. `copies` then has a check of the copy's source
+    under the operation's index, and change feeds record a copy.
 
-    `request` is a digest of what the client asked for. The result repeats it, and a refusal has it as the detail
-    `request`. So the caller can tell that an idempotency key was first used for another request.
+    `request` is a digest of the client's request. The result repeats it, and a refusal has it in the detail `request`.
+    The caller can thus detect that an idempotency key was first used for a different request.
 
-    A command without operations only asks for the result under its idempotency key. If there is none, it is unavailable
-    (NotApplied). NotDurable is unavailable too. Refused: TransactionTooLarge.
+    A command without operations only fetches the stored result for its idempotency key. Unavailable: NotApplied if
+    there is no such result; NotDurable. Refused: TransactionTooLarge.
     """
 
     operations: tuple[Operation, ...]

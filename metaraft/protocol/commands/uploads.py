@@ -15,8 +15,12 @@ from metaraft.protocol.results import ObjectDone, PartDone, UploadDone
 
 
 class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
-    """Start a multipart upload. `nonce`: 8 random bytes, the unguessable half of its id. Refused: NoSuchBucket,
-    InvalidKey, InvalidOwner, BadCommand. `lock` is as in PutObject; the default retention is that of the completion."""
+    """Start a multipart upload.
+
+    `nonce` is 8 random bytes, which form the unguessable half of the upload id. `lock` works as in `PutObject`; the
+    bucket's default retention is determined when the upload completes. Refused: NoSuchBucket, InvalidKey, InvalidOwner,
+    BadCommand.
+    """
 
     bucket: str
     key: str
@@ -53,7 +57,7 @@ class PutPart(Command[PartDone], frozen=True, tag="put_part"):
     chunks: tuple[StoredChunk, ...] = ()
 
     level_min, heavy, grows = 1, False, True
-    changed_keys = ()  # it may add holders to an object's chunks, but a read need not return all holders
+    changed_keys = ()  # only adds replica locations, and a read need not return all of them
 
 
 class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
@@ -104,9 +108,11 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     condition: Condition = Condition()
     list_tag: bytes = b""
     sealed_checksums: bytes = b""
-    """These two complete the `Encryption` of an encrypted upload."""
+    """Together with `list_tag`, the values that are added to the `Encryption` of an encrypted upload when it
+    completes."""
     original: Original | None = None
-    """As in PutObject. If the key has that version already, the upload is discarded."""
+    """The attributes that an imported version keeps from its source store, as in `PutObject`. If the key already has
+    that version, the upload is discarded."""
 
     added: ClassVar = {"list_tag": 3, "sealed_checksums": 3, "original": 5}
     level_min, heavy, grows = 1, True, True
@@ -117,9 +123,12 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
 
 
 class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
-    """Abort an upload and discard its parts. With `made_before_ms`, an upload that was not created before that state
-    time is refused (NotStale), and so is any upload if the bucket's `lifecycle` differs, because its rules take
-    precedence. Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward."""
+    """Abort a multipart upload and discard its parts.
+
+    `made_before_ms` restricts the command to abandoned uploads. It is then refused (NotStale) if the upload was not
+    created before that state time. It is also refused (NotStale) if `lifecycle` differs from the bucket's value,
+    because lifecycle rules take precedence. Refused: NoSuchBucket, NoSuchUpload, NotStale, StaleSteward.
+    """
 
     bucket: str
     key: str

@@ -1,1 +1,1 @@
-"""Access control as the metadata stores it."""
+"""The data types, commands and queries for access control (IAM) in the metadata."""

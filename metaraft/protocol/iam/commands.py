@@ -43,9 +43,9 @@ class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
 
 
 class JoinAccount(Command[Done], frozen=True, tag="join_account"):
-    """Replace a root user by an IAM user of `account` with the id `canonical_id`, and the same name and access keys.
-    The previous account ends as with RemoveUser. Refused: NoSuchUser, BadUser (it is an IAM user), UserExists,
-    DeleteConflict."""
+    """Turn a root user into an IAM user of `account`, with the id `canonical_id` and the same name and access keys. The
+    user's previous account is removed as by `RemoveUser`. Refused: NoSuchUser, BadUser (the user is already an IAM
+    user), UserExists, DeleteConflict."""
 
     name: str
     account: str
@@ -66,7 +66,7 @@ class AddAccessKey(Command[Done], frozen=True, tag="add_access_key"):
 
 
 class RemoveAccessKey(Command[Done], frozen=True, tag="remove_access_key"):
-    """Refused: NoSuchAccessKey."""
+    """Delete an access key. Refused: NoSuchAccessKey."""
 
     access_key: str
 
@@ -83,7 +83,7 @@ class CreateUser(Command[Done], frozen=True, tag="create_user"):
 
 
 class CreateGroup(Command[Done], frozen=True, tag="create_group"):
-    """Create a group. Refused as CreateUser."""
+    """Create a group. Refused: EntityAlreadyExists, BadEntity, LimitExceeded."""
 
     group: Group
 
@@ -91,7 +91,7 @@ class CreateGroup(Command[Done], frozen=True, tag="create_group"):
 
 
 class CreateRole(Command[Done], frozen=True, tag="create_role"):
-    """Create a role. Refused as CreateUser."""
+    """Create a role. Refused: EntityAlreadyExists, BadEntity, LimitExceeded."""
 
     role: Role
 
@@ -100,7 +100,7 @@ class CreateRole(Command[Done], frozen=True, tag="create_role"):
 
 class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
     """Create a managed policy whose first version has this document. The command uses only the ids, name, path,
-    description and tags of `policy`. Refused as CreateUser."""
+    description and tags of `policy`. Refused: EntityAlreadyExists, BadEntity, LimitExceeded."""
 
     policy: ManagedPolicy
     document: str
@@ -109,7 +109,7 @@ class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
 
 
 class CreateProfile(Command[Done], frozen=True, tag="create_profile"):
-    """Create an instance profile without a role. Refused as CreateUser."""
+    """Create an instance profile without a role. Refused: EntityAlreadyExists, BadEntity, LimitExceeded."""
 
     profile: InstanceProfile
 
@@ -117,8 +117,9 @@ class CreateProfile(Command[Done], frozen=True, tag="create_profile"):
 
 
 class SetProfileRole(Command[Done], frozen=True, tag="set_profile_role"):
-    """Put a role into an instance profile of its account, or take it out (IAM: AddRoleToInstanceProfile, ...).
-    Refused: NoSuchEntity, also if the role to be taken out is not in it; LimitExceeded if the profile has a role."""
+    """Add a role to an instance profile of its account, or remove it if `member` is False (IAM:
+    AddRoleToInstanceProfile, ...). Refused: NoSuchEntity, also if the role to remove is not in the profile;
+    LimitExceeded if the profile already has a role."""
 
     profile: Entity
     role: str
@@ -185,8 +186,9 @@ class TagEntity(Command[Done], frozen=True, tag="tag_entity"):
 
 
 class SetMembership(Command[Done], frozen=True, tag="set_membership"):
-    """Add a user to a group of its account, or remove it (IAM: AddUserToGroup, RemoveUserFromGroup). To add a member
-    again changes nothing. Refused: NoSuchEntity, also if the user to be removed is no member; LimitExceeded."""
+    """Add a user to a group of its account, or remove the user if `member` is False (IAM: AddUserToGroup,
+    RemoveUserFromGroup). Adding an existing member changes nothing. Refused: NoSuchEntity, also if the user to remove
+    is not a member; LimitExceeded."""
 
     account: str
     group: str
@@ -232,8 +234,8 @@ class AttachPolicy(Command[Done], frozen=True, tag="attach_policy"):
 
 
 class SetBoundary(Command[Done], frozen=True, tag="set_boundary"):
-    """Make a managed policy the permissions boundary of a user or role, or remove that (None). Refused: NoSuchEntity,
-    also if there is no boundary to remove; BadEntity."""
+    """Make a managed policy the permissions boundary of a user or role, or remove the boundary if `policy` is None.
+    Refused: NoSuchEntity, also if there is no boundary to remove; BadEntity."""
 
     entity: Entity
     policy: Entity | None
@@ -280,8 +282,9 @@ class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
 
 
 class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
-    """Store the last use of up to 1,000 access keys. A key is ignored if it does not exist or has a later use stored.
-    The command changes no permissions, so the access revision stays. Refused: BadCommand."""
+    """Record when up to 1,000 access keys were last used. A key is ignored if it does not exist, or if a later use is
+    already stored. The command changes no permissions, so it does not raise the access revision. Refused: BadCommand.
+    """
 
     uses: dict[str, KeyUse]
 
@@ -289,9 +292,12 @@ class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
 
 
 class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secrets"):
-    """Store new encryptions of up to 1,000 secret keys. `secrets` maps each access key to its present and its new
-    sealed secret. A key is ignored if it does not exist or has another sealed secret than the present one. The command
-    changes no permissions, so the access revision stays. Refused: BadCommand."""
+    """Store up to 1,000 re-encrypted secret keys. `secrets` maps each access key to its current and its new encrypted
+    secret.
+
+    A key is ignored if it does not exist, or if its stored secret differs from the expected current value. The command
+    changes no permissions, so it does not raise the access revision. Refused: BadCommand.
+    """
 
     secrets: dict[str, tuple[bytes, bytes]]
 

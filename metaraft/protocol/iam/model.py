@@ -25,7 +25,7 @@ AUTHENTICATED_USERS = "http://acs.amazonaws.com/groups/global/AuthenticatedUsers
 LOG_DELIVERY = "http://acs.amazonaws.com/groups/s3/LogDelivery"
 
 GRANTS_MAX = 100
-"""Grants of one ACL (S3: 'Access control list (ACL) overview')."""
+"""The maximum number of grants in one ACL (S3: 'Access control list (ACL) overview')."""
 
 
 class Grant(msgspec.Struct, frozen=True, array_like=True):
@@ -56,32 +56,33 @@ BUCKET_OWNERSHIP = "ownership"
 BUCKET_PUBLIC_ACCESS_BLOCK = "public_access_block"
 
 ACCESS_SETTINGS = (BUCKET_POLICY, BUCKET_ACL, BUCKET_OWNERSHIP, BUCKET_PUBLIC_ACCESS_BLOCK)
-"""Names of the bucket settings that decide about access: `SetBucketSetting` raises the access revision for them. The
-API defines their content."""
+"""The names of the bucket settings that affect authorization. `SetBucketSetting` raises the access revision when one of
+them changes. The API defines their content."""
 
 
 # ---- IAM
 
 POLICY_CHARACTERS_MAX = 6144
-"""Size of the document of a managed policy or of an access key's policy. Like IAM, this quota and the following quotas
-do not count white space."""
+"""The maximum size of a managed policy document, or of an access key's policy. As in IAM, this quota and the following
+quotas do not count white space."""
 
 DIALECT, DIALECT_LEVEL, DIALECT_CHARACTERS_MAX = "Dialect", 5, 20 * 1024
-"""The element that marks a policy of MinIO, the feature level that introduces it, and the size that MinIO allows."""
+"""The name of the JSON element that marks a policy as a MinIO policy, the feature level that introduced the element,
+and the maximum policy size that MinIO allows."""
 
 INLINE_CHARACTERS_MAX = {"user": 2048, "group": 5120, "role": 10_240}
-"""All inline policies of one user, group or role together."""
+"""The maximum total size of all inline policies of one user, group or role."""
 
 TRUST_POLICY_CHARACTERS_MAX = 4096
-"""Size of a role's trust policy. This is IAM's largest quota; IAM's default is 2,048."""
+"""The maximum size of a role's trust policy. This is IAM's largest quota; IAM's default is 2,048."""
 
 WHITE_SPACE_FACTOR = 4
-"""Limits a document including its white space: it may have this many bytes for each character of its quota (chosen:
-indentation doubles the size of JSON)."""
+"""The number of bytes that a policy document may have, including white space, for each character of its quota.
+Indentation doubles the size of JSON."""
 
 POLICY_VERSIONS_MAX = 5
 ATTACHED_POLICIES_MAX = 10
-"""Managed policies attached to one user, group or role."""
+"""The maximum number of managed policies that can be attached to one user, group or role."""
 
 USER_GROUPS_MAX = 10
 ACCOUNT_GROUPS_MAX = 300
@@ -98,23 +99,23 @@ SESSION_S_MIN = 3600
 SESSION_S_MAX = 43_200
 
 AWS_ACCOUNT = "aws"
-"""The account of policies that every account may attach (`arn:aws:iam::aws:policy/NAME`). The API creates them from its
-own table when one is attached for the first time."""
+"""The account that owns the built-in policies, which every account may attach (`arn:aws:iam::aws:policy/NAME`). The API
+creates each of them from its own table when it is first attached."""
 
 IGNORED_CASE_LEVEL = 3
-"""From this feature level on, names in an account and the keys of a user's or role's tags ignore letter case."""
+"""The feature level from which IAM names in an account, and the tag keys of users and roles, are case-insensitive."""
 
 type EntityKind = Literal["user", "group", "role", "policy", "profile"]
 
 ADDED_KINDS = {"profile": 3}
-"""The feature level of each kind that is younger than the commands on entities."""
+"""The feature level that introduced each entity kind that was added later than the IAM commands."""
 
 
 class Entity(msgspec.Struct, frozen=True, array_like=True):
-    """Names a user, group, role, managed policy or instance profile in an account. `account` is a canonical id.
+    """Identifies a user, group, role, managed policy or instance profile in an account. `account` is a canonical id.
 
-    User names are unique in the whole cluster, so for a user an empty `account` means any account. A root user is found
-    only with an empty `account`, because IAM does not count root users among the users of an account.
+    User names are unique in the entire cluster, so for a user an empty `account` means any account. A root user is
+    found only with an empty `account`, because IAM does not count root users among the users of an account.
     """
 
     kind: EntityKind
@@ -123,12 +124,14 @@ class Entity(msgspec.Struct, frozen=True, array_like=True):
 
 
 def name_order(name: str) -> tuple[str, str]:
-    """Sorts names as IAM lists them: letter case decides only between names that are equal otherwise."""
+    """Return a sort key that orders names as IAM lists them: case-insensitively, with letter case only as a
+    tie-breaker."""
     return name.lower(), name
 
 
 def tag_keys_meant(tags: Collection[str], keys: Collection[str]) -> set[str]:
-    """The keys among the tags of a user or role that `keys` refer to: each key itself, or else its other spellings."""
+    """Return the existing tag keys of a user or role that `keys` refer to. Each key matches exactly if possible, and
+    otherwise case-insensitively."""
     absent = {key.lower() for key in keys if key not in tags}
     return {tag for tag in tags if tag in keys or tag.lower() in absent}
 
@@ -178,8 +181,9 @@ class AccessKey(msgspec.Struct, frozen=True, array_like=True):
     """One access key of a user. `sealed_secret` is the secret key, encrypted with the cluster key.
 
     The API refuses the key while it is not `active`, and from `expires_ms` on (0: the key never expires). If `policy`
-    is not empty, that policy document must allow each request too. `used` is the last reported use of the key.
-    A key with `external` has the permissions of that user of a directory or an issuer. The API defines the text.
+    is not empty, that policy document must allow each request too. `used` is the last reported use of the key. If
+    `external` is set, it identifies a user of an external directory or identity provider, whose permissions the key
+    has. The API defines the format of `external`.
     """
 
     access_key: str
@@ -197,7 +201,7 @@ class AccessKey(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):
-    """A group of users. `attached`: ids of managed policies."""
+    """An IAM group of users. `attached` lists the ids of its managed policies."""
 
     group_id: str
     account: str
@@ -208,8 +212,8 @@ class Group(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Role(msgspec.Struct, frozen=True, array_like=True):
-    """A role. `trust_policy` says who may assume it; `session_s_max` is the longest session. `attached` and `boundary`
-    are ids of managed policies."""
+    """An IAM role. `trust_policy` defines who may assume it, and `session_s_max` is the maximum session duration.
+    `attached` and `boundary` are ids of managed policies."""
 
     role_id: str
     account: str
@@ -225,7 +229,8 @@ class Role(msgspec.Struct, frozen=True, array_like=True):
 
 
 class InstanceProfile(msgspec.Struct, frozen=True, array_like=True):
-    """An instance profile. `role` is the name of its role, or empty: a role cannot be renamed."""
+    """An IAM instance profile. `role` is the name of its role, or empty. Storing the name is safe because roles cannot
+    be renamed."""
 
     profile_id: str
     account: str

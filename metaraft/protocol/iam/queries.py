@@ -1,10 +1,11 @@
 """Queries on users, groups, roles and policies, and their results.
 
-`GetIdentity` and `metaraft.protocol.queries.buckets.GetBucketAccess` serve the authorization of requests. Each returns
-in one read all rules of the requester or of the bucket.
+`GetIdentity` and `metaraft.protocol.queries.buckets.GetBucketAccess` are used to authorize requests. Each returns all
+access rules of the requester or of the bucket in one read.
 
-`access_revision` in a result is the access revision at which the rules were read. 0 means unknown: the rules must not
-be cached then. `subjects` names all that the rules were read from (`metaraft.protocol.iam.changes`).
+`access_revision` in a result is the access revision at which the rules were read. 0 means unknown, and the rules must
+not be cached then. `subjects` lists the users, groups, policies and so on that the rules were read from
+(`metaraft.protocol.iam.changes`).
 """
 
 import msgspec
@@ -18,8 +19,8 @@ from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, In
 
 class AppliedPolicy(msgspec.Struct, frozen=True, array_like=True):
     """A policy document that applies to an identity. `source` is the user, group or role that has the policy. `managed`
-    names the managed policy, and is None for an inline policy. The `name` of an inline policy is unique only within its
-    source."""
+    identifies the managed policy, and is None for an inline policy. The `name` of an inline policy is unique only
+    within its source."""
 
     name: str
     document: str
@@ -28,8 +29,8 @@ class AppliedPolicy(msgspec.Struct, frozen=True, array_like=True):
 
 
 class IdentityFound(msgspec.Struct, frozen=True, tag="identity_found"):
-    """An access key, its user, and the policies of the user and its groups. `boundary`: the user's permissions
-    boundary. The key's own policy is in `key`."""
+    """The result of `GetIdentity`: an access key, its user, and the policies of the user and its groups. `boundary` is
+    the user's permissions boundary. The key's own policy is in `key`."""
 
     key: AccessKey
     user: User
@@ -50,9 +51,12 @@ class RoleIdentityFound(msgspec.Struct, frozen=True, tag="role_identity_found"):
 
 
 class EntityFound(msgspec.Struct, frozen=True, tag="entity_found"):
-    """The entity that the query named, in one of `user`, `group`, `role`, `policy` and `profile`. The other fields
-    have the `groups` of a user, the `attached` managed policies, the permissions `boundary`, the names of the `inline`
-    policies, and the instance `profiles` of a role without their tags."""
+    """The result of `GetEntity`. The requested entity is in one of the fields `user`, `group`, `role`, `policy` and
+    `profile`.
+
+    The other fields have the `groups` of a user, the `attached` managed policies, the permissions `boundary`, the names
+    of the `inline` policies, and the instance `profiles` of a role without their tags.
+    """
 
     user: User | None = None
     group: Group | None = None
@@ -67,9 +71,9 @@ class EntityFound(msgspec.Struct, frozen=True, tag="entity_found"):
 
     @property
     def entity(self) -> User | Group | Role | ManagedPolicy | InstanceProfile:
-        """The entity that the query named."""
+        """The user, group, role, policy or instance profile that the query requested."""
         found = self.user or self.group or self.role or self.policy or self.profile
-        assert found is not None, "a query for an entity returns it"
+        assert found is not None, "the result of GetEntity must contain a user, group, role, policy or instance profile"
         return found
 
 
@@ -85,7 +89,7 @@ class EntitiesFound(msgspec.Struct, frozen=True, tag="entities_found"):
 
 
 class PolicyDocumentFound(msgspec.Struct, frozen=True, tag="policy_document_found"):
-    """The document of an inline policy, or of the version `number` of a managed one."""
+    """The document of an inline policy, or of the version `number` of a managed policy."""
 
     document: str
     number: int = 0
@@ -107,29 +111,32 @@ type AccessQueryResult = (
 
 
 class GetIdentity(Query[IdentityFound], frozen=True, tag="get_identity"):
-    """What an access key may do. Keys that are inactive or expired are returned, too. Refused: NoSuchAccessKey."""
+    """Read an access key with its user and all policies that apply to it. Inactive and expired keys are returned too.
+    Refused: NoSuchAccessKey."""
 
     access_key: str
 
 
 class GetRoleIdentity(Query[RoleIdentityFound], frozen=True, tag="get_role_identity"):
-    """What a role may do, by its unique id: a session does not get the permissions of a later role of the same name.
-    Refused: NoSuchEntity."""
+    """Read a role with all policies that apply to it. The role is identified by its unique id, so that a session does
+    not get the permissions of a later role with the same name. Refused: NoSuchEntity."""
 
     role_id: str
 
 
 class GetEntity(Query[EntityFound], frozen=True, tag="get_entity"):
-    """A user, group, role or managed policy and what belongs to it (IAM: GetUser, ListGroupsForUser,
+    """Read a user, group, role or managed policy, with its groups and policies (IAM: GetUser, ListGroupsForUser,
     ListAttachedUserPolicies, ListUserPolicies, ListPolicyVersions, ...). Refused: NoSuchEntity."""
 
     entity: Entity
 
 
 class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
-    """The entities of one kind in an account, sorted by `name_order` and starting after the name `after`. Only entities
-    whose path starts with `path` are listed, and no root users. A page may have fewer than `limit` (at most 1,000)
-    entries without being the last page."""
+    """List the IAM entities of one kind in an account, sorted by `name_order` and starting after the name `after`.
+
+    Only entities whose path starts with `path` are listed, and root users are omitted. A page may have fewer than
+    `limit` (at most 1,000) entries without being the last page.
+    """
 
     kind: EntityKind
     account: str
@@ -139,11 +146,12 @@ class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
 
 
 class ListMembers(Query[EntitiesFound], frozen=True, tag="list_members"):
-    """The users of a group (IAM: GetGroup), or the entities that use a managed policy (IAM: ListEntitiesForPolicy).
+    """List the users of a group (IAM: GetGroup), or the entities that use a managed policy (IAM:
+    ListEntitiesForPolicy).
 
     For a policy the query lists the users, groups and roles that the policy is attached to. With `boundaries` it lists
-    those that have the policy as their permissions boundary. Entries are sorted by unique id, and `after` is the cursor
-    of the previous page. Refused: NoSuchEntity; BadQuery for a user or role.
+    the entities that have the policy as their permissions boundary. Entries are sorted by unique id, and `after` is the
+    cursor of the previous page. Refused: NoSuchEntity; BadQuery for a user or role.
     """
 
     entity: Entity
@@ -153,8 +161,8 @@ class ListMembers(Query[EntitiesFound], frozen=True, tag="list_members"):
 
 
 class GetPolicyDocument(Query[PolicyDocumentFound], frozen=True, tag="get_policy_document"):
-    """The document of a policy. For a user, group or role, `inline` names one of its inline policies. For a managed
-    policy, `number` names a version, and 0 means the default version. Refused: NoSuchEntity."""
+    """Read a policy document. For a user, group or role, `inline` is the name of one of its inline policies. For a
+    managed policy, `number` selects a version, and 0 means the default version. Refused: NoSuchEntity."""
 
     entity: Entity
     inline: str = ""
@@ -162,7 +170,7 @@ class GetPolicyDocument(Query[PolicyDocumentFound], frozen=True, tag="get_policy
 
 
 class ListAccessKeys(Query[AccessKeysFound], frozen=True, tag="list_access_keys"):
-    """Refused: NoSuchEntity."""
+    """List the access keys of a user. Refused: NoSuchEntity."""
 
     user: Entity
 

@@ -4,7 +4,8 @@ import msgspec
 
 
 class Rates(msgspec.Struct, frozen=True, array_like=True):
-    """Requests a second, and bytes of their bodies in both directions. 0 is no limit."""
+    """The rate limits of a user or bucket: requests per second, and body bytes per second in both directions together.
+    0 means no limit."""
 
     requests_per_s: int = 0
     bytes_per_s: int = 0

@@ -1,7 +1,8 @@
-"""The closed set of queries (linearizable reads of the metadata) and their results: tagged msgspec unions.
+"""All queries (linearizable reads of the metadata) and their results, as tagged msgspec unions.
 
-A query that finds nothing, or is invalid, results in `Failed`, with the codes listed at each query. Listings return at
-most `limit` entries, read a bounded number of rows, and say where to continue.
+A query that finds nothing, or is invalid, results in `Failed`, with the codes that its docstring lists after
+"Refused:". Listings return at most `limit` entries, read a bounded number of rows, and return a cursor for the next
+page.
 """
 
 import msgspec
@@ -89,7 +90,8 @@ type QueryResult = (
 
 
 class QueryRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A query as it is sent to a member. `access_revision` is the highest one that the client knows, or 0."""
+    """A query as it is sent to a member. `access_revision` is the highest access revision that the client has seen, or
+    0."""
 
     space: int
     query: AnyQuery

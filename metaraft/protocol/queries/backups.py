@@ -1,4 +1,4 @@
-"""The query on the record of backups. Members below level 4 lack it."""
+"""The query that lists the backup records. It requires feature level 4."""
 
 import msgspec
 
@@ -7,8 +7,11 @@ from metaraft.protocol.commands.backups import BackupRecord, BackupRun
 
 
 class BackupsFound(msgspec.Struct, frozen=True, tag="backups_found"):
-    """The records in the order of their destinations, as of the date `now_ms`. The runs to the destinations in
-    `withholding` keep chunks that would be garbage otherwise. Below level 4, `is_recorded` is False."""
+    """The backup records, sorted by destination, as of the time `now_ms`.
+
+    `withholding` lists the destinations whose running backups currently keep chunks from being garbage collected.
+    `is_recorded` is False below feature level 4, where backups are not recorded.
+    """
 
     records: tuple[BackupRecord, ...] = ()
     now_ms: int = 0
@@ -17,10 +20,10 @@ class BackupsFound(msgspec.Struct, frozen=True, tag="backups_found"):
 
     @property
     def full_backups(self) -> list[tuple[str, BackupRun]]:
-        """Each destination of a full backup with its last good run, the newest first."""
+        """The (destination, run) pairs whose last successful run was a full backup, newest first."""
         found = [(one.destination, one.good) for one in self.records if one.good is not None and one.good.full]
         return sorted(found, key=lambda pair: -pair[1].revision)
 
 
 class ListBackups(Query[BackupsFound], frozen=True, tag="list_backups"):
-    """The records of all destinations."""
+    """List the backup records of all destinations."""

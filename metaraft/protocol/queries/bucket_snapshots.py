@@ -1,4 +1,4 @@
-"""Queries on the snapshots and the history of buckets, and on what differs between two points."""
+"""Queries on the snapshots and the history of buckets, and on the differences between two states of a bucket."""
 
 from typing import Literal
 
@@ -13,10 +13,12 @@ from metaraft.protocol.queries.objects import ListedObject
 class SnapshotSummary(msgspec.Struct, frozen=True, array_like=True):
     """A summary of the snapshots and history of one bucket.
 
-    * `kept` has the size and number of the ended versions that are still stored, without delete markers.
+    * `kept` has the size and number of the deleted or overwritten versions that are still stored, without delete
+      markers.
     * `oldest_ms` is the earliest time that the history can show, or None if the history is off.
-    * `next_ms` is the date from which the next scheduled snapshot is due, or None without a schedule.
-    * `trimming`: some of the kept versions may be covered by nothing. `due`: `TendSnapshots` has work.
+    * `next_ms` is the time at which the next scheduled snapshot is due, or None without a schedule.
+    * `trimming` means that some of the kept versions may be unneeded and are yet to be freed.
+    * `due` means that `TendSnapshots` has work to do.
     """
 
     bucket: Bucket
@@ -30,8 +32,8 @@ class SnapshotSummary(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ListedSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """A snapshot, and the ended versions that no other snapshot shows. Its removal frees these, unless the history
-    still covers them."""
+    """A snapshot in a listing. `held` is the usage of the deleted or overwritten versions that only this snapshot
+    retains. Removing the snapshot frees them, unless the history still covers them."""
 
     snapshot: Snapshot
     held: Usage
@@ -45,20 +47,22 @@ class SnapshotsFound(msgspec.Struct, frozen=True, tag="past_found"):
 
 
 class GetSnapshots(Query[SnapshotsFound], frozen=True, tag="get_past"):
-    """The snapshots and history of a bucket. Refused: NoSuchBucket."""
+    """Read the snapshots of a bucket and a summary of its history. Refused: NoSuchBucket."""
 
     bucket: str
 
 
 class SnapshotSummariesFound(msgspec.Struct, frozen=True, tag="pasts_found"):
-    """One page of summaries. The next page starts after the bucket id `next_after`, which is None at the end."""
+    """One page of per-bucket snapshot summaries. The next page starts after the bucket id `next_after`, which is None
+    on the last page."""
 
     pasts: tuple[SnapshotSummary, ...]
     next_after: int | None = None
 
 
 class ListSnapshotSummaries(Query[SnapshotSummariesFound], frozen=True, tag="list_pasts"):
-    """The buckets that have snapshots, a history, a schedule or something left to free, in the order of their ids."""
+    """List a summary for each bucket that has snapshots, a history, a schedule or old versions to free, in the order of
+    the bucket ids."""
 
     after: int = 0
 
@@ -68,7 +72,8 @@ type SnapshotResult = SnapshotsFound | SnapshotSummariesFound
 
 
 class Difference(msgspec.Struct, frozen=True, array_like=True):
-    """The current version of a key in two states. It is None where the key has no object."""
+    """A key that differs between two states of a bucket, with its current version in each. `old` or `new` is None if
+    the key has no object in that state."""
 
     key: str
     old: ListedObject | None
@@ -80,7 +85,8 @@ class Difference(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DiffFound(msgspec.Struct, frozen=True, tag="diff_found"):
-    """One page, which may be short or empty before the end. `next_after` is the last key read, or None at the end."""
+    """One page of differences between two states of a bucket. Any page may be partly filled or empty. `next_after` is
+    the last key read, or None on the last page."""
 
     bucket: Bucket
     differences: tuple[Difference, ...]
@@ -88,8 +94,11 @@ class DiffFound(msgspec.Struct, frozen=True, tag="diff_found"):
 
 
 class DiffBucket(Query[DiffFound], frozen=True, tag="diff_bucket"):
-    """The keys after `after` whose objects differ in content, metadata or tags between two points, in byte order. The
-    point None is the present. Refused: NoSuchBucket, NoSuchSnapshot, OutsideHistory. Unavailable: TimeNotReached."""
+    """List the keys after `after` whose objects differ in content, metadata or tags between two states of a bucket, in
+    byte order. A point of None means the current state.
+
+    Refused: NoSuchBucket, NoSuchSnapshot, OutsideHistory. Unavailable: TimeNotReached.
+    """
 
     bucket: str
     old: Point | None

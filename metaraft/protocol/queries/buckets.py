@@ -8,8 +8,11 @@ from metaraft.protocol.rewrites import RewriteProgress
 
 
 class BucketFound(msgspec.Struct, frozen=True, tag="bucket_found"):
-    """`converting`: some of its objects may still be stored under another scheme, or wait for a rewrite.
-    `saved_bytes` is the part of the usage that compression saves."""
+    """The result of `GetBucket`: a bucket and its usage.
+
+    `converting` means that some of its objects may still be stored under another scheme, or are waiting for a rewrite.
+    `saved_bytes` is the part of the usage that compression saves.
+    """
 
     bucket: Bucket
     usage: Usage
@@ -29,7 +32,8 @@ class BucketAccessFound(msgspec.Struct, frozen=True, tag="bucket_access_found"):
 
 class BucketsFound(msgspec.Struct, frozen=True, tag="buckets_found"):
     """One page of buckets. If `more` is True, the listing continues after `next_after`, the last name that was read.
-    `usages` and `settings` have an entry for each bucket if the query asks for them, unless the member is older."""
+    `usages` and `settings` have an entry for each bucket if the query requested them, unless the member runs an older
+    release."""
 
     buckets: tuple[Bucket, ...]
     more: bool
@@ -39,14 +43,15 @@ class BucketsFound(msgspec.Struct, frozen=True, tag="buckets_found"):
 
 
 class BucketSettingFound(msgspec.Struct, frozen=True, tag="bucket_setting_found"):
-    """`value` None: the bucket has no such setting."""
+    """A bucket and the value of one of its settings. `value` is None if the setting is not set."""
 
     bucket: Bucket
     value: bytes | None
 
 
 class UsageFound(msgspec.Struct, frozen=True, tag="usage_found"):
-    """`buckets` is the number of buckets in the cluster, unless the query named a bucket."""
+    """The usage of one bucket or of the entire cluster. `buckets` is the number of buckets in the cluster, and is not
+    set for a single bucket."""
 
     usage: Usage
     buckets: int = 0
@@ -54,28 +59,31 @@ class UsageFound(msgspec.Struct, frozen=True, tag="usage_found"):
 
 
 class GetBucket(Query[BucketFound], frozen=True, tag="get_bucket"):
-    """Refused: NoSuchBucket."""
+    """Read a bucket and its usage. Refused: NoSuchBucket."""
 
     name: str
 
 
 class GetBucketSetting(Query[BucketSettingFound], frozen=True, tag="get_bucket_setting"):
-    """A bucket with one of its settings. Refused: NoSuchBucket."""
+    """Read a bucket and one of its settings. Refused: NoSuchBucket."""
 
     bucket: str
     name: str
 
 
 class GetBucketAccess(Query[BucketAccessFound], frozen=True, tag="get_bucket_access"):
-    """A bucket with all its access settings. Refused: NoSuchBucket."""
+    """Read a bucket and all its access settings (policy, ACL, ownership, public access block). Refused:
+    NoSuchBucket."""
 
     bucket: str
 
 
 class ListBuckets(Query[BucketsFound], frozen=True, tag="list_buckets"):
-    """The buckets whose names start with `prefix`, sorted by name and starting after the name `after`. With `owner`
-    only the buckets of that owner are listed. A page may have fewer than `limit` entries without being the last
-    page. `settings` are the names of the settings to return."""
+    """List the buckets whose names start with `prefix`, sorted by name and starting after the name `after`.
+
+    With `owner`, only the buckets of that owner are listed. A page may have fewer than `limit` entries without being
+    the last page. `settings` are the names of the settings to return.
+    """
 
     after: str = ""
     limit: int = 1000
@@ -86,8 +94,8 @@ class ListBuckets(Query[BucketsFound], frozen=True, tag="list_buckets"):
 
 
 class GetUsage(Query[UsageFound], frozen=True, tag="get_usage"):
-    """The usage of a bucket, or of the whole space if `bucket` is empty. Refused: NoSuchBucket, TooManyOwners. Older
-    members always refuse an empty `bucket` with NoSuchBucket."""
+    """Read the usage of a bucket, or of all buckets if `bucket` is empty. Refused: NoSuchBucket, TooManyOwners. Members
+    of older releases always refuse an empty `bucket` with NoSuchBucket."""
 
     bucket: str = ""
 

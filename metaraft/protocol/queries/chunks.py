@@ -15,9 +15,9 @@ class HoldersFound(msgspec.Struct, frozen=True, tag="holders_found"):
 
 
 class OrphansFound(msgspec.Struct, frozen=True, tag="strays_found"):
-    """The orphans among the chunks of the query, and the horizon of the space at the same moment.
+    """The queried chunks that are orphans on the disk, and the garbage collection horizon at the same moment.
 
-    The disk may delete the orphans under this horizon, because any row that names the disk later is based on an
+    The disk may delete the orphans under this horizon, because any row that lists the disk later is based on an
     acknowledgement at or above the horizon. `needed` has the orphans whose chunks are still referenced, each with the
     number of replicas that the chunk should have and with its holders. `known` has the orphans whose chunks have a row.
     """
@@ -29,10 +29,11 @@ class OrphansFound(msgspec.Struct, frozen=True, tag="strays_found"):
 
 
 class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk row: the disks that should hold the chunk.
+    """A chunk in a listing, with the disks that store it according to the metadata (`holders`).
 
-    A coded chunk has its `fragments` in order, each with an id, a size and holders of its own. The chunk's `holders`
-    are then the disks that hold any fragment. Only a search lists the `removed` disks that its matching row names.
+    An erasure-coded chunk has its `fragments` in order, each with its own id, size and holders. The chunk's `holders`
+    are then the disks that store any fragment. `removed` is set only by a search, and lists the removed disks that the
+    matching row still references.
     """
 
     scheme: Scheme
@@ -44,28 +45,30 @@ class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def files(self) -> tuple["ListedChunk", ...]:
-        """What the disks store: the fragments, or else the chunk itself."""
+        """The files that the disks store for this chunk: its fragments if it is erasure-coded, or otherwise the chunk
+        itself."""
         return self.fragments or (self,)
 
     @property
     def file_holders(self) -> list[tuple[bytes, ...]]:
-        """The holders of each of `files`."""
+        """The disks that store each of the chunk's `files`."""
         return [file.holders for file in self.files]
 
     @property
     def copies(self) -> int:
-        """How many disks should have one of `files`."""
+        """The number of disks that should store each of the chunk's `files`."""
         return 1 if isinstance(self.scheme, Coded) else self.scheme.disks
 
     @property
     def place(self) -> tuple[Scheme, bytes]:
-        """Identifies the row. The id alone does not, because a chunk may have one row for each scheme."""
+        """The scheme and id that identify the chunk's row. The id alone is not enough, because a chunk may have one row
+        for each scheme."""
         return self.scheme, self.chunk_id
 
 
 class ChunksFound(msgspec.Struct, frozen=True, tag="chunks_found"):
-    """`cursor` is where to continue, None at the end. `garbage_bytes` is the size of the unreferenced chunks that this
-    page skipped."""
+    """One page of referenced chunks. `cursor` is where the next page starts, or None on the last page. `garbage_bytes`
+    is the size of the unreferenced chunks that this page skipped."""
 
     chunks: tuple[ListedChunk, ...]
     cursor: bytes | None
@@ -73,7 +76,7 @@ class ChunksFound(msgspec.Struct, frozen=True, tag="chunks_found"):
 
 
 class NamedChunksFound(msgspec.Struct, frozen=True, tag="named_chunks_found"):
-    """The chunks for the first `answered` ids of the query."""
+    """The result of `FindChunks`. It covers only the first `answered` ids of the query."""
 
     chunks: tuple[ListedChunk, ...]
     answered: int
@@ -85,7 +88,8 @@ class SliceScansFound(msgspec.Struct, frozen=True, tag="slice_scans_found"):
 
 class Reference(msgspec.Struct, frozen=True, array_like=True):
     """Some or all of the chunks that one version references under one scheme. If `upload_id` is not empty, the
-    references belong to that upload in progress instead. An `ended` version exists only as a preserved version."""
+    references belong to that upload in progress instead. `ended` means that the version exists only in snapshots or in
+    the history."""
 
     bucket: str
     key: str
@@ -99,15 +103,15 @@ class Reference(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReferencesFound(msgspec.Struct, frozen=True, tag="references_found"):
-    """`cursor` is where to continue, None at the end."""
+    """One page of chunk references. `cursor` is where the next page starts, or None on the last page."""
 
     references: tuple[Reference, ...]
     cursor: bytes | None
 
 
 class GarbageCounted(msgspec.Struct, frozen=True, tag="garbage_counted"):
-    """`oldest` is the revision at which the first chunk of the page lost its last reference. `cursor` is where to
-    continue, None at the end."""
+    """The number of unreferenced chunks in one page. `oldest` is the revision at which the first chunk of the page lost
+    its last reference. `cursor` is where the next page starts, or None on the last page."""
 
     chunks: int
     oldest: int | None
@@ -115,14 +119,16 @@ class GarbageCounted(msgspec.Struct, frozen=True, tag="garbage_counted"):
 
 
 class SpaceFound(msgspec.Struct, frozen=True, tag="space_found"):
-    """`disks_version` changes with the disks. It is 0 unless the query has `known_disks`, and below level 3."""
+    """The result of `GetSpace`. `disks_version` changes whenever the disks change. It is 0 if the query had no
+    `known_disks`, and below feature level 3."""
 
     space: SpaceInfo
     disks_version: int = 0
 
 
 class GetHolders(Query[HoldersFound], frozen=True, tag="get_holders"):
-    """Chunk rows by id; ids without a row are left out. Under a coded scheme the ids are those of fragments.
+    """Read chunk rows, which list the disks that store each chunk. Ids without a row are omitted. For an erasure-coded
+    scheme, the ids are fragment ids.
 
     The bucket of a chunk may have changed its scheme. So with `converted`, a chunk that has no references under
     `scheme` is returned with its row under another scheme, if that row has references.
@@ -134,7 +140,7 @@ class GetHolders(Query[HoldersFound], frozen=True, tag="get_holders"):
 
 
 class FindOrphans(Query[OrphansFound], frozen=True, tag="find_strays"):
-    """Find the orphans among the chunks of a disk. A chunk is an orphan if no row, under any scheme, names the disk as
+    """Find the orphans among the chunks of a disk. A chunk is an orphan if no row, under any scheme, lists the disk as
     its holder. Refused: TooManyChunks, NoSuchSpace."""
 
     disk_id: bytes
@@ -142,15 +148,17 @@ class FindOrphans(Query[OrphansFound], frozen=True, tag="find_strays"):
 
 
 class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
-    """Referenced chunks in order of their rows after `cursor`. Refused: BadQuery, for an invalid cursor.
+    """List the referenced chunks in row order, starting after `cursor`. Refused: BadQuery, for an invalid cursor.
 
     A cursor is the key of a row: a scheme, and then a chunk id. A caller may change that id to skip rows.
 
-    `slice_number` limits the query to one slice. Each of two fields makes it a **search**, whose pages may be empty:
+    `slice_number` limits the query to one slice. Either of the following fields turns the query into a **search**,
+    whose pages may be empty:
 
-    * `disks` selects the chunks whose rows name one of these disks, even a removed one. A stripe is listed on each page
-      that has such a row.
-    * `lacking` selects the chunks that lack at least this number of files. The `absent` and removed disks do not count.
+    * `disks` selects the chunks whose rows list one of these disks, even a removed disk. A stripe is listed on each
+      page that has such a row.
+    * `lacking` selects the chunks that lack at least this number of files. Files on `absent` or removed disks count as
+      lacking.
 
     Members of earlier releases ignore these fields, and list all chunks.
     """
@@ -164,29 +172,33 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
 
     @property
     def may_lag(self) -> bool:
-        """Whether any member may answer, without the changes of the last second. That holds for the later pages of a
-        search for `lacking` files, which only makes files and is followed by a count."""
+        """Whether any member may answer this query, even if it lacks the changes of the last second. This is allowed
+        for the later pages of a search for `lacking` files, because that repair only creates files and is followed by a
+        replica scan."""
         return self.lacking > 0 and self.cursor != b""
 
 
 class GetSliceScans(Query[SliceScansFound], frozen=True, tag="get_slice_scans"):
-    """The progress of the scan with this number, in the slices that have reported any."""
+    """Read the progress of the repair scan with the number `scan`, for each slice that has reported progress."""
 
     scan: int
 
 
 class FindChunks(Query[NamedChunksFound], frozen=True, tag="find_chunks"):
-    """The referenced chunks, under all schemes, that have one of these ids or a fragment with one. Only members that
-    know level 3 have this query."""
+    """Find the referenced chunks, under any scheme, whose own id or fragment id is in `ids`. Only members that support
+    feature level 3 have this query."""
 
     ids: tuple[bytes, ...]
 
 
 class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references"):
-    """About `limit` references to chunks, in the order of their rows and starting after `cursor`. The references of
-    versions come first, then those of uploads in progress, then those of ended versions. A version or upload with many
-    references is split over several pages. With a `bucket_id`, only the keys of that bucket that begin with `prefix`
-    are listed; members of earlier releases ignore both fields. Refused: BadQuery, for an invalid cursor or prefix."""
+    """List about `limit` chunk references, in row order and starting after `cursor`.
+
+    The references of versions come first, then those of uploads in progress, then those of versions that only snapshots
+    retain. A version or upload with many references is split over several pages. With a `bucket_id`, only the keys of
+    that bucket that begin with `prefix` are listed; members of earlier releases ignore both fields. Refused: BadQuery,
+    for an invalid cursor or prefix.
+    """
 
     cursor: bytes = b""
     limit: int = 10_000
@@ -195,16 +207,19 @@ class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references")
 
 
 class CountGarbage(Query[GarbageCounted], frozen=True, tag="count_garbage"):
-    """Count a page of the chunks that lost their last reference before a revision. Only members that know level 4 have
-    this query."""
+    """Count one page of the chunks that lost their last reference before the revision `before`. Only members that
+    support feature level 4 have this query."""
 
     before: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
     cursor: Annotated[bytes, msgspec.Meta(max_length=64)] = b""
 
 
 class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):
-    """The revision, horizon and disks of the space. `known_disks` is the `disks_version` of an earlier response, or 0.
-    If that is still their version, the response leaves the disks out."""
+    """Read the current revision, the garbage collection horizon and the disks of the space.
+
+    `known_disks` is the `disks_version` of an earlier response, or 0. If the disks still have that version, the
+    response omits them.
+    """
 
     known_disks: int | None = None
 

@@ -1,15 +1,16 @@
-"""The query that shows what a command would do, and stores nothing."""
+"""The dry-run query, which reports what a command would do without storing anything."""
 
 import msgspec
 
 from metaraft.protocol.command_and_query import Query
 
 type RowChanges = dict[bytes, bytes | None]
-"""The new value of each changed row, or None for a deleted row. Only members can read these keys and values."""
+"""The new value of each changed row, or None for a deleted row. The keys and values are opaque to clients."""
 
 
 class Rehearsed(msgspec.Struct, frozen=True, tag="rehearsed"):
-    """The encoded `result`, the rows that were `written`, and the ranges [start, stop) of keys that were `read`."""
+    """The result of a dry run: the encoded `result`, the rows that would be `written`, and the key ranges [start, stop)
+    that were `read`."""
 
     result: bytes
     written: RowChanges
@@ -17,9 +18,10 @@ class Rehearsed(msgspec.Struct, frozen=True, tag="rehearsed"):
 
 
 class Rehearse(Query[Rehearsed], frozen=True, tag="rehearse"):
-    """Run an encoded `command`, or else an encoded `query`, as if the rows had these `changes`.
+    """Dry-run an encoded `command`, or otherwise run an encoded `query`, as if the row `changes` had been applied.
 
-    The result is Unavailable (ChangedMeanwhile) if the changes do not fit the rows. Members below level 4 lack it.
+    Unavailable: ChangedMeanwhile if the changes are inconsistent with the current rows. Members below level 4 do not
+    support this query.
     """
 
     changes: RowChanges

@@ -1,7 +1,7 @@
-"""Queries on edges, and on the responses that they must evict. Members below level 3 lack them.
+"""Queries on edge caches, and on the responses that they must evict. They require feature level 3.
 
-A **tag** stands for a bucket or for one of its keys. A response that an edge keeps has both tags. Tags are hashes, so
-that an edge does not learn the names of private objects from evictions. Two equal hashes only evict more.
+A **tag** identifies a bucket or one of its keys. Each response in an edge's cache has both tags. Tags are hashes, so
+that evictions do not reveal the names of private objects to an edge. A hash collision only evicts more responses.
 """
 
 import msgspec
@@ -14,12 +14,13 @@ type Tag = int
 
 
 def cache_tag(bucket: str, key: str = "") -> Tag:
-    """The tag of a key, or without one that of the whole bucket."""
+    """Return the hash by which edges evict the cached responses for a key, or for the entire bucket if `key` is
+    empty."""
     return int.from_bytes(blake3(f"{bucket}\0{key}".encode()).digest(8))
 
 
 class EdgesFound(msgspec.Struct, frozen=True, tag="edges_found"):
-    """Edges in the order of their names, as of an access revision and of the date `now_ms`."""
+    """The registered edges, sorted by name, as of `access_revision` and the time `now_ms`."""
 
     edges: tuple[Edge, ...]
     access_revision: int
@@ -27,20 +28,22 @@ class EdgesFound(msgspec.Struct, frozen=True, tag="edges_found"):
 
 
 class EvictionsFound(msgspec.Struct, frozen=True, tag="evictions_found"):
-    """The tags of all that has changed up to `revision`; None if anything may have."""
+    """The cache tags of all keys and buckets that have changed up to `revision`. `tags` is None if anything may have
+    changed."""
 
     revision: int
     tags: tuple[Tag, ...] | None
 
 
 class ListEdges(Query[EdgesFound], frozen=True, tag="list_edges"):
-    """All edges; with a `name`, that edge or none."""
+    """List all registered edges, or only the edge called `name` if that is given."""
 
     name: str | None = None
 
 
 class ReadEvictions(Query[EvictionsFound], frozen=True, tag="read_evictions"):
-    """What has changed after a revision in the buckets whose responses edges may keep, or might keep until then."""
+    """Read the cache tags that have changed after the revision `after`. This covers the buckets whose responses edges
+    may cache, or were allowed to cache at that revision."""
 
     after: int
 

@@ -1,4 +1,4 @@
-"""Queries on change feeds and subscriptions, and the results of these queries. Members below level 3 lack them."""
+"""Queries on change feeds and subscriptions, and the results of these queries. They require feature level 3."""
 
 import msgspec
 
@@ -7,11 +7,11 @@ from metaraft.protocol.feed import Change, Feed, Subscription
 from metaraft.protocol.model import Bucket
 
 OLDEST = 0
-"""In place of a cursor: from the oldest change that the feed has."""
+"""The special cursor that starts at the oldest change that the feed still stores."""
 
 
 class Backlog(msgspec.Struct, frozen=True, array_like=True):
-    """The changes after a cursor: their number and bytes, the oldest of them, and its age."""
+    """A summary of the changes after a cursor: their number and size, the oldest change, and its age."""
 
     changes: int = 0
     bytes: int = 0
@@ -20,24 +20,24 @@ class Backlog(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SubscriptionState(msgspec.Struct, frozen=True, array_like=True):
-    """A subscription, and the changes after its cursor."""
+    """A subscription and its backlog of undelivered changes."""
 
     subscription: Subscription
     backlog: Backlog
 
     @property
     def lag(self) -> int:
-        """The number of unfinished changes."""
+        """The number of changes that have not been delivered yet."""
         return max(self.backlog.changes - self.subscription.progress.ahead, min(self.backlog.changes, 1))
 
     @property
     def lag_s(self) -> float:
-        """The age of the oldest unfinished change."""
+        """The age of the oldest change that has not been delivered yet."""
         return self.backlog.age_ms / 1000
 
 
 class FeedState(msgspec.Struct, frozen=True, array_like=True):
-    """A feed, all changes that it stores, and its subscriptions."""
+    """A change feed, a summary of all changes that it stores, and its subscriptions."""
 
     feed: Feed
     stored: Backlog
@@ -45,7 +45,7 @@ class FeedState(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def backlog_bytes(self) -> int:
-        """The size of the changes that a subscription still needs."""
+        """The size of the largest backlog among the feed's subscriptions."""
         return max((one.backlog.bytes for one in self.subscriptions), default=0)
 
 
@@ -65,7 +65,7 @@ class FeedsFound(msgspec.Struct, frozen=True, tag="feeds_found"):
 
 
 class ChangesFound(msgspec.Struct, frozen=True, tag="changes_found"):
-    """The changes after the cursor `after` up to `cursor`, in order. With `more`, the feed has later ones."""
+    """The changes after the cursor `after` up to `cursor`, in order. `more` means that the feed has later changes."""
 
     changes: tuple[Change, ...]
     after: int
@@ -74,38 +74,42 @@ class ChangesFound(msgspec.Struct, frozen=True, tag="changes_found"):
 
 
 class ChangedFeedsFound(msgspec.Struct, frozen=True, tag="news_found"):
-    """The ids of the buckets whose feeds have changed up to `revision`; None if any may have. `subscriptions` is the
-    revision at which a subscription was last changed by anybody but its follower."""
+    """The result of `WatchFeeds`. `bucket_ids` lists the buckets whose feeds have changed up to `revision`, or is None
+    if any feed may have changed. `subscriptions` is the revision at which a subscription was last changed, other than
+    by a progress report."""
 
     revision: int
     bucket_ids: tuple[int, ...] | None
     subscriptions: int
 
     def is_empty(self, after: int) -> bool:
-        """Whether nothing has happened after a revision."""
+        """Return whether no feed and no subscription has changed after the revision `after`."""
         return self.bucket_ids == () and self.subscriptions <= after
 
 
 class GetFeed(Query[FeedFound], frozen=True, tag="get_feed"):
-    """Refused: NoSuchBucket."""
+    """Read the state of a bucket's change feed. Refused: NoSuchBucket."""
 
     bucket: str
 
 
 class ListFeeds(Query[FeedsFound], frozen=True, tag="list_feeds"):
-    """The feeds of the buckets whose id is at least `cursor`, including those that are about to be removed. The
-    `config` of each subscription is empty, unless `configs` is set."""
+    """List the change feeds of the buckets whose id is at least `cursor`, including feeds that are about to be removed.
+    The `config` of each subscription is empty, unless `configs` is set."""
 
     cursor: int = 0
     configs: bool = False
 
 
 class ReadChanges(Query[ChangesFound], frozen=True, tag="read_changes"):
-    """Up to `limit` changes of keys with the `prefix`, after a cursor or from a time on. With neither, the result has
-    only the cursor of this moment. Refused: FeedOff; CursorExpired if the feed lacks some of these changes.
+    """Read up to `limit` changes of the keys under `prefix`, starting after the cursor `after` or at the time
+    `since_ms`. With neither, the result has only the current cursor.
 
-    A follower gives the name and the generation of its `subscription`. The query is refused with SubscriptionChanged
-    once that generation has ended, so no later change is handled by the old rules or sent to the old address."""
+    A follower passes the name and the generation of its `subscription`. The query is refused with SubscriptionChanged
+    once that generation is outdated, so no later change is handled by the old rules or sent to the old address.
+
+    Also refused: FeedOff; CursorExpired if the feed has already deleted some of the requested changes.
+    """
 
     bucket_id: int
     after: int | None = None
@@ -116,8 +120,8 @@ class ReadChanges(Query[ChangesFound], frozen=True, tag="read_changes"):
 
 
 class WatchFeeds(Query[ChangedFeedsFound], frozen=True, tag="await_news"):
-    """What has happened in all feeds after a revision. If nothing has, the leader holds the response back until
-    something happens, for about a second at most."""
+    """Find the feeds that have changed after the revision `after`. This is a long poll: if none has changed, the leader
+    delays its response until a feed changes, for at most about a second."""
 
     after: int
 

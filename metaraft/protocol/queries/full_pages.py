@@ -1,4 +1,5 @@
-"""The query for a page of a listing that has to skip more rows than one query reads."""
+"""The query that fills one page of a listing, even if that requires skipping more rows than an ordinary query may
+read."""
 
 import msgspec
 
@@ -11,29 +12,30 @@ type Listing = ListObjects | ListVersions | ListUploads | DiffBucket
 type Page = ObjectsFound | VersionsFound | UploadsFound | DiffFound
 
 FILL_S_MAX = 5.0
-"""A page that is not full after this time is returned short, with its marker."""
+"""The maximum time to spend on filling a page. After this time, the incomplete page is returned with its continuation
+marker."""
 
 
 class FillPage(Query[Page], frozen=True, tag="fill_page"):
-    """The page of `listing`, which continues in one read transaction until it is full or `patience_ms` have passed. So
-    the page shows one moment, whatever is written meanwhile. Refused: as `listing`."""
+    """Run `listing` repeatedly in one read transaction until its page is full or `patience_ms` have passed. The page is
+    therefore consistent, whatever is written meanwhile. The refusals are those of `listing`."""
 
     listing: Listing
     patience_ms: int
 
 
 def entries_field(page: Page) -> str:
-    """The name of the field with a page's entries, which is the first that its type has of these."""
+    """Return the name of the field that holds the entries of this type of page."""
     return next(name for name in ("objects", "versions", "uploads", "differences") if hasattr(page, name))
 
 
 def page_size(page: Page) -> int:
-    """The number of entries and common prefixes."""
+    """Return the number of entries and common prefixes in a page."""
     return len(getattr(page, entries_field(page))) + len(getattr(page, "prefixes", ()))
 
 
 def following(listing: Listing, page: Page, limit: int) -> Listing:
-    """The query for the rows after a page that has a `next_after`."""
+    """Return the query for the page after `page`, which must have a `next_after`."""
     match page:
         case VersionsFound(next_after=(key, revision)):
             fields: dict[str, object] = {"after_key": key, "after_revision": revision, "after_null": False}

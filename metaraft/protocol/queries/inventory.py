@@ -8,20 +8,20 @@ from metaraft.protocol.model import Bucket
 
 
 class InventoriesFound(msgspec.Struct, frozen=True, tag="inventories_found"):
-    """Inventories with their buckets, by bucket id and name. `cursor` is None at the end."""
+    """One page of inventories with their buckets, sorted by bucket id and name. `cursor` is None on the last page."""
 
     inventories: tuple[tuple[Bucket, Inventory], ...]
     cursor: bytes | None = None
 
 
 class GetInventories(Query[InventoriesFound], frozen=True, tag="get_inventories"):
-    """All inventories of a bucket. Refused: NoSuchBucket."""
+    """Read all inventories of a bucket. Refused: NoSuchBucket."""
 
     bucket: str
 
 
 class ListInventories(Query[InventoriesFound], frozen=True, tag="list_inventories"):
-    """One page of the inventories of all buckets."""
+    """List one page of the inventories of all buckets."""
 
     cursor: bytes = b""
 
@@ -31,7 +31,7 @@ class ReportFilesFound(msgspec.Struct, frozen=True, tag="report_files_found"):
 
 
 class GetReportFiles(Query[ReportFilesFound], frozen=True, tag="get_report_files"):
-    """The files of a running report, in order. Refused: NoSuchBucket, NoSuchInventory, ReportChanged."""
+    """List the files of a running inventory report, in order. Refused: NoSuchBucket, NoSuchInventory, ReportChanged."""
 
     bucket: str
     name: str

@@ -9,25 +9,28 @@ from metaraft.protocol.model import Bucket, Version
 
 
 class JobsFound(msgspec.Struct, frozen=True, tag="jobs_found"):
-    """Jobs, the oldest first. The list of all running jobs also has the date from which an inventory is due, if any is,
-    which saves the steward a second poll."""
+    """A list of jobs, oldest first. When all running jobs are listed, `inventory_due_ms` is the time at which the next
+    inventory is due, if any. This saves the steward a second poll."""
 
     jobs: tuple[BucketJob, ...]
     inventory_due_ms: int | None = None
 
 
 class ListJobs(Query[JobsFound], frozen=True, tag="list_jobs"):
-    """The running and the ended jobs with `bucket` as source or target; without a bucket, all running jobs. With a
-    `job_id` only that job. Refused: NoSuchBucket."""
+    """List the running and finished jobs that have `bucket` as source or target, or all running jobs if `bucket` is
+    empty. With a `job_id`, return only that job. Refused: NoSuchBucket."""
 
     bucket: str = ""
     job_id: int | None = None
 
 
 class Pair(msgspec.Struct, frozen=True, array_like=True):
-    """A key of the source whose target differs. The versions lack their content and metadata; None is no object.
-    `unchanged` counts the equal keys of its page before it. With a forecast, `no_room` says why a quota will refuse
-    the key, and `reserved` includes the key."""
+    """A key whose source and target versions differ, so that a job must change it.
+
+    The versions lack their content and metadata, and None means that there is no object. `unchanged` counts the equal
+    keys before this key in its page. If a quota forecast was requested, `no_room` is the reason why a quota will refuse
+    the key, and `reserved` is the forecast usage including the key.
+    """
 
     key: str
     source: Version | None
@@ -38,7 +41,7 @@ class Pair(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def size(self) -> int:
-        """The size of the source, or else of the target."""
+        """The size of the source version, or of the target version if there is no source."""
         version = self.source or self.target
         return 0 if version is None else version.size
 
@@ -48,10 +51,13 @@ class Pair(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
-    """As many pairs as one `AdvanceJob` may change, and the number of `unchanged` keys between them. `until` is the
-    last key that was examined, or None at the end. `source` is the name under which the source is read: that of its
-    bucket, or the alias of its point. `target` is the bucket that the keys were compared with.
-    `is_limited` says that the forecast has a quota to follow. `origin` is the source's bucket."""
+    """One page of the keys that a job must change, at most as many as one `AdvanceJob` may change.
+
+    `unchanged` counts the equal keys between them. `until` is the last key that was examined, or None on the last page.
+    `source` is the name under which the source is read: its bucket name, or the alias of its point. `origin` is the
+    source bucket, and `target` is the bucket that the keys were compared with. `is_limited` means that a quota applies,
+    so the forecast must be continued.
+    """
 
     source: str
     pairs: tuple[Pair, ...]
@@ -62,16 +68,17 @@ class PairsFound(msgspec.Struct, frozen=True, tag="pairs_found"):
     origin: Bucket | None = None
 
     def first(self, count: int) -> "PairsFound":
-        """The page up to one of its pairs."""
+        """Return this page truncated to its first `count` pairs."""
         last = self.pairs[count - 1]
         return msgspec.structs.replace(self, pairs=self.pairs[:count], unchanged=last.unchanged, until=last.key)
 
 
 class ListPairs(Query[PairsFound], frozen=True, tag="list_pairs"):
-    """Compare the keys of a scope behind `after` with their targets as of `base`, or as they are now.
+    """Compare the keys of a job's scope, starting after `after`, with their targets as of the point `base`, or in their
+    current state.
 
-    With `reserved`, of the last pair before `after`, the pairs get a forecast. `owner` is the account of a clone.
-    Refused: NoSuchBucket, also for a point that is not kept.
+    If `reserved` is given, the pairs get a quota forecast; pass the value from the last pair before `after`. `owner` is
+    the account that will own a clone. Refused: NoSuchBucket, also if the point is not retained.
     """
 
     scope: Scope

@@ -1,4 +1,4 @@
-"""Queries on lifecycle rules and their scans, and the results of these queries. Members below level 3 lack them."""
+"""Queries on lifecycle rules and their scans, and the results of these queries. They require feature level 3."""
 
 from typing import ClassVar
 
@@ -9,11 +9,12 @@ from metaraft.protocol.model import Bucket
 
 
 class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
-    """The latest scan of a bucket for what its lifecycle rules end.
+    """The state of a bucket's latest lifecycle scan, which looks for versions and uploads that the rules expire or
+    transition.
 
-    The scan began at `began_ms`, and continues at `cursor`, which is None once it is complete. It is the `first` if the
-    rules were set after the scan before it. It has examined `rows`, and its expiries count as `expired`, `skipped`
-    or `moved`. A scan that is divided among the stewards continues at the cursors of its `ranges` instead.
+    The scan started at `began_ms` and continues at `cursor`, which is None once it is complete. `first` marks the first
+    scan since the rules were set. `rows` counts the examined rows, and `expired`, `skipped` and `moved` count the
+    outcomes. A scan that is divided among the stewards continues at the cursors in `ranges` instead.
     """
 
     began_ms: int
@@ -28,12 +29,13 @@ class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"ranges": 6}
 
     def is_due(self, passed_ms: int, day_ms: int) -> bool:
-        """Whether this scan is incomplete, or began on another day."""
+        """Return whether the bucket needs scanning: this scan is incomplete, or it started on a different day than
+        `passed_ms`."""
         return self.cursor is not None or self.began_ms // day_ms != passed_ms // day_ms
 
 
 class LifecycleTotals(msgspec.Struct, frozen=True, array_like=True):
-    """The sums over all scans in a space, and when a scan last advanced."""
+    """The totals of all lifecycle scans in a space. `changed_ms` is the time at which a scan last made progress."""
 
     changed_ms: int = 0
     rows: int = 0
@@ -43,7 +45,8 @@ class LifecycleTotals(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LifecycleFound(msgspec.Struct, frozen=True, tag="lifecycle_found"):
-    """The encoded rules of a bucket and the state of its scan; None if it has no rules."""
+    """A bucket with its encoded lifecycle rules and the state of its lifecycle scan. Both are None if the bucket has no
+    rules."""
 
     bucket: Bucket
     rules: bytes | None
@@ -51,10 +54,10 @@ class LifecycleFound(msgspec.Struct, frozen=True, tag="lifecycle_found"):
 
 
 class ScansFound(msgspec.Struct, frozen=True, tag="scans_found"):
-    """One page of the buckets that have a scan to begin or to finish.
+    """One page of the buckets whose lifecycle scan must be started or continued.
 
-    `buckets` counts all buckets with rules that the page covers. `cursor` is where to continue, None at the end.
-    `passed_ms` is the time by which rules act.
+    `buckets` counts all buckets with rules that the page covers. `cursor` is where the next page starts, or None on the
+    last page. `passed_ms` is the current time for the purposes of lifecycle rules.
     """
 
     due: tuple[tuple[Bucket, LifecycleScan], ...]
@@ -69,22 +72,26 @@ class KeysSampled(msgspec.Struct, frozen=True, tag="keys_sampled"):
 
 
 class GetLifecycle(Query[LifecycleFound], frozen=True, tag="get_lifecycle"):
-    """Refused: NoSuchBucket."""
+    """Read the lifecycle rules of a bucket and the state of its scan. Refused: NoSuchBucket."""
 
     bucket: str
 
 
 class ListScans(Query[ScansFound], frozen=True, tag="list_scans"):
-    """The scans that are due if a day has `day_ms`, in buckets whose id is at least `cursor`."""
+    """List the lifecycle scans that are due, in the buckets whose id is at least `cursor`. `day_ms` is the length of a
+    day."""
 
     day_ms: int
     cursor: int = 0
 
 
 class SampleKeys(Query[KeysSampled], frozen=True, tag="sample_keys"):
-    """Some hundred keys in ascending order, with similar numbers of versions between them. They lie between `first` and
-    the end of the keys that begin with `last_prefix`. The keys need not exist, and differ from member to member. Only
-    members that know level 6 have this query. Refused: NoSuchBucket."""
+    """Sample a few hundred keys that divide a key range into parts with similar numbers of versions, in ascending
+    order.
+
+    The range extends from `first` to the last key that begins with `last_prefix`. The sampled keys need not exist, and
+    differ from member to member. Only members that support feature level 6 have this query. Refused: NoSuchBucket.
+    """
 
     bucket: str
     first: str

@@ -1,26 +1,27 @@
-"""The filter by which a listing of versions leaves out the keys for which no lifecycle rule can be due."""
+"""The filter that lets a version listing omit the keys for which no lifecycle rule can be due."""
 
 from typing import Annotated, Literal
 
 import msgspec
 
 CONDITIONS_MAX = 16
-"""A key that is not too young is compared with each condition."""
+"""The maximum number of conditions in a lifecycle filter. Every key that is old enough is compared with each
+condition."""
 
 ALWAYS_MS = 2**63 - 1
-"""Later than every date."""
+"""A timestamp later than every real date, so that a condition with it matches versions of any age."""
 
 
 class Condition(msgspec.Struct, frozen=True, array_like=True):
-    """What a key that begins with `prefix` must have.
+    """One condition of a lifecycle filter, for the keys that begin with `prefix`. `of` selects what a key must have:
 
-    * `current`: its newest version is no delete marker, and is dated before `before_ms`.
-    * `marker`: its only version is a delete marker that is dated before `before_ms`.
-    * `noncurrent`: a version that has a successor of such a date, and a version below the `newer` newest noncurrent
-      versions.
+    * `current`: its newest version is not a delete marker, and was created before `before_ms`.
+    * `marker`: its only version is a delete marker that was created before `before_ms`.
+    * `noncurrent`: a version whose successor was created before `before_ms`, and a version that is older than the
+      `newer` newest noncurrent versions.
 
-    Unless the version is a delete marker, it must have the `tag` and a size between `above` and `below`, and be warmer
-    than a given `storage_class`.
+    Unless the version is a delete marker, it must have the `tag` and a size between `above` and `below`. If
+    `storage_class` is given, the version must be in a warmer class.
     """
 
     of: Literal["current", "noncurrent", "marker"]
@@ -34,8 +35,8 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Sieve(msgspec.Struct, frozen=True, array_like=True):
-    """A key passes with all its versions if it meets one of the `conditions`. Additional keys may pass too. A page ends
-    when about `skipped_max` rows were left out."""
+    """A filter for version listings. A key passes with all its versions if it meets one of the `conditions`, but other
+    keys may pass too. A page ends once about `skipped_max` rows have been filtered out."""
 
     conditions: Annotated[tuple[Condition, ...], msgspec.Meta(max_length=CONDITIONS_MAX)]
     skipped_max: int

@@ -126,7 +126,7 @@ async def test_an_unfinished_copy_is_logged_with_its_requester(tmp_path: Path) -
             where = address(config.member[0].listen, config.base)
             who = identity(config, OPERATOR_NAME)
             pool = TransferPool(where, "meta-1", SERVICE, who, config.limits, config.timings)
-            with (tmp_path / "file").open("wb") as target, pytest.raises(Unavailable, match="not yet 1000"):
+            with (tmp_path / "file").open("wb") as target, pytest.raises(Unavailable, match="needs entry 1000"):
                 await fetch(pool, "meta-1", 1000, target.fileno(), Watcher())
     assert [line["by"] for line in logs if line["event"] == "copy_asked"] == [OPERATOR_NAME]
     assert not [line for line in logs if line["event"] == "copy_sent"]
