@@ -1,1 +1,2 @@
-"""Deterministic simulation: runs, and mutants that check the simulator."""
+"""Deterministic simulators of Trilith, and mutants (deliberately planted bugs) that check that the simulators find
+bugs."""

@@ -1,6 +1,6 @@
-"""Runs many seeds, in one process or several, and adds up their results.
+"""Runs a simulator with many seeds, in one process or several, and adds up the results.
 
-Parallel jobs are processes of this program, each with its own part of the seeds; each prints its tally as JSON.
+Each parallel job is a `python -m chaos` subprocess that runs its share of the seeds and prints its tally as JSON.
 """
 
 import math
@@ -22,8 +22,11 @@ FAULT = "fault: "
 
 
 class Tally(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The results of several seeds; a line of the file. `broken` has each violation by its seed, and `digests` the
-    digest of each seed of the whole product."""
+    """The combined results of several seeds, stored as one JSON line in the `--tally` file.
+
+    `broken` maps each failed seed to its violation. `digests` maps each seed of the whole-product simulator to the
+    digest of its run.
+    """
 
     first_seed: int
     last_seed: int
@@ -47,8 +50,11 @@ def run(
     echo: Callable[[str], None],
     **options: float,
 ) -> Tally:
-    """Run the seeds, or as many as begin before `until` (of `time.monotonic`), but at least one. The simulator gets a
-    seed, a `transcript` and the `options`."""
+    """Run the simulator with each seed, and return the combined results.
+
+    No new seed starts after the `time.monotonic` value `until`, but at least one seed runs. The simulator is called
+    with a seed, a `transcript` and the `options`.
+    """
     counts: Counter[str] = Counter()
     broken: dict[str, str] = {}
     done: list[int] = []
@@ -69,7 +75,7 @@ def run(
 
 
 def failure_report(outcome: Outcome, transcript: Transcript) -> str:
-    """A violation with the last events before it."""
+    """Format an invariant violation together with the last events before it."""
     lines = [f"seed {outcome.seed} ({outcome.size} {outcome.nodes}):", *transcript.last()]
     return "\n".join([*lines, f"seed {outcome.seed} violated {outcome.broken}"])
 
@@ -77,12 +83,15 @@ def failure_report(outcome: Outcome, transcript: Transcript) -> str:
 def side_by_side(
     first: int, last: int, jobs: int, options: list[str], echo: Callable[[str], None], simulator: str = "sim"
 ) -> Tally:
-    """Run the seeds from `first` to `last` in several processes. `options` are passed to the command `simulator`. The
-    processes have one order of hashes, since the product goes through some sets."""
+    """Run the seeds from `first` to `last` in several processes, and return the combined results.
+
+    `options` are passed to the `chaos` subcommand that `simulator` names. All processes use the same hash seed, because
+    the product iterates over some sets.
+    """
     each = -(-(last - first + 1) // jobs)
     command = [sys.executable, "-P", "-m", "chaos", simulator, "--json", *options]
     running = [
-        subprocess.Popen(  # noqa: S603 - this program
+        subprocess.Popen(  # noqa: S603 - runs our own `chaos` package
             [*command, "--seeds", f"{begin}-{min(last, begin + each - 1)}"],
             env={**os.environ, "PYTHONHASHSEED": "0"},
             stdout=subprocess.PIPE,
@@ -96,13 +105,13 @@ def side_by_side(
         if errors:
             echo(errors.decode().rstrip())
         if not output:
-            raise RuntimeError(f"a simulating process exited with {process.returncode} and no result")
+            raise RuntimeError(f"a simulator process exited with code {process.returncode} and printed no result")
         tallies.append(_decode(output))
     return together(tallies)
 
 
 def together(tallies: Iterable[Tally]) -> Tally:
-    """The sum of several tallies."""
+    """Return the sum of several tallies."""
     tallies = list(tallies)
     counts: Counter[str] = Counter()
     broken: dict[str, str] = {}
@@ -122,17 +131,17 @@ def together(tallies: Iterable[Tally]) -> Tally:
 
 
 def encoded(tally: Tally) -> bytes:
-    """The tally as a line of the file."""
+    """Encode the tally as one JSON line for the `--tally` file."""
     return _encode(tally) + b"\n"
 
 
 def summed(file: Path) -> Tally:
-    """The sum of all lines of a file."""
+    """Read a file with one JSON tally per line, and return the sum of the tallies."""
     return together(_decode(line) for line in file.read_bytes().splitlines())
 
 
 def report(tally: Tally) -> str:
-    """The tally as text."""
+    """Format the tally as a readable report."""
     faults = {name.removeprefix(FAULT): count for name, count in tally.counts.items() if name.startswith(FAULT)}
     rate = f", {tally.seeds / tally.cpu_s:.2f} seeds per second of one core" if tally.cpu_s else ""
     seeds = plural(tally.seeds, "seed")

@@ -1,1 +1,1 @@
-"""The simulator of snapshots, the history, transactions and restores, on the cluster of `chaos.sim.rewrites`."""
+"""Simulates bucket snapshots, bucket history, transactions and restores on the cluster of `chaos.sim.rewrites`."""

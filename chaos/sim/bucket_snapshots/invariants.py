@@ -1,10 +1,12 @@
-"""Invariants of snapshots, the history, transactions and jobs, besides those of rewrites.
+"""Invariants of bucket snapshots, bucket history, transactions and jobs, checked in addition to the rewrite invariants.
 
-* A snapshot, and each time in the history, shows exactly the versions and tags that the bucket had then. Each of these
-  versions has its first content, and the disks have its chunks.
-* A transaction does what its operations do in turn, or changes no row.
-* A restore or a clone gives each key the object of its point, unless a client has written the key meanwhile.
-* When all faults have ended, only what the snapshots show is kept, and each snapshot reports the space that it holds.
+* A snapshot, and each point in time in the history, shows exactly the versions and tags that the bucket had then. Each
+  of these versions has its original content, and its chunks are on the disks.
+* A transaction has the same effect as its operations applied in order, or changes no row.
+* A restore or a clone sets each key to the object that the key had at the chosen point in time, unless a client has
+  written the key meanwhile.
+* After all faults have stopped, only the old versions that a snapshot shows are kept, and each snapshot reports the
+  space that it holds.
 """
 
 from collections.abc import Sequence
@@ -64,14 +66,16 @@ _COUNTED = (
     AdvanceJob,
 )
 _BATCHES = (1, 3, 250)
-"""Rows that one command trims, so that other commands come between its batches."""
+"""Choices for the number of rows that one command trims. Small batches let other commands run in between."""
 
 _NEAR_MS = 30_000
-"""Times up to this long before the history are read too. They may be refused, but never be wrong."""
+"""How far before the start of the history the checker also reads. Such a read may be refused, but must never return
+wrong data."""
 
 
 class _Job(NamedTuple):
-    """A restore or a clone: its buckets, the states of both at its start, and how many keys were erased before."""
+    """A restore or clone job: its source and target buckets, the state of both at its start, and how many keys had been
+    erased by then."""
 
     source: str
     target: str
@@ -81,7 +85,8 @@ class _Job(NamedTuple):
 
 
 class SnapshotState(CheckedState):
-    """The metadata. After each change it reads one point in time, at random, and compares it with the model."""
+    """The simulated metadata. After each change, it reads the bucket at a random point in time and compares the result
+    with the model."""
 
     def __init__(self, world: World, ciphertexts: Ciphertexts, disks: Sequence[Disk]) -> None:
         super().__init__(world, ciphertexts, disks)
@@ -89,13 +94,13 @@ class SnapshotState(CheckedState):
         self._pasts: dict[str, Past] = {}
         self._buckets: dict[str, Bucket] = {}
         self._jobs: dict[int, _Job] = {}
-        self._contents: dict[str, object] = {}  # by ETag
+        self._contents: dict[str, object] = {}  # original content by ETag
         self._watched: list[tuple[bytes, bytes]] = []
         self._now_ms = 0
         self._has_deleted = False
 
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
-        """Apply one command."""
+        """Apply one command, update the model, and check the invariants."""
         if isinstance(command, RemoveSnapshot):
             self._read_points(command.bucket)
         rows = self._lasting_rows() if isinstance(command, Transact | StartJob) else None
@@ -108,7 +113,7 @@ class SnapshotState(CheckedState):
             self._world.counts[f"{type(command).__name__} {outcome}"] += 1
             self._world.trace("metadata", "{}: {}", command, result)
         if isinstance(result, Failed) and rows is not None and rows != self._lasting_rows():
-            self._world.fail("atomicity", f"{command} has changed rows, although its result is {result}")
+            self._world.fail("atomicity", f"{command} failed with {result}, but still changed rows")
         watched, self._watched = self._watched, [*self._rows(*_WATCHED)]
         if watched != self._watched:
             self._note_present()
@@ -121,44 +126,49 @@ class SnapshotState(CheckedState):
         return result
 
     def on_deleted(self, disk: Disk, file_id: bytes) -> None:
-        """A daemon has deleted a file."""
+        """Record that a chunk daemon has deleted a file, so that the invariants are checked after the next command."""
         super().on_deleted(disk, file_id)
         self._has_deleted = True
 
     def check_counts(self) -> None:
-        """Count all references, and read all snapshots."""
+        """Verify all reference counts, and compare all snapshots with the model."""
         super().check_counts()
         for name in self._pasts:
             self._read_points(name)
 
     def unsettled(self) -> str | None:
-        """What is not yet as it should be, or None. All windows are over, because nothing is written any more."""
+        """Describe a difference from the expected final state, or return None if there is none.
+
+        The history of every bucket has expired by this time, because the clients have stopped writing.
+        """
         for name, past in self._pasts.items():
             found, needed = self._summary(name), past.ended_in(past.snapshots)
             if found.past.kept != _usage(needed):
-                return f"{name} keeps {found.past.kept}; its snapshots show {_usage(needed)}"
+                return f"bucket {name} keeps {found.past.kept} of old versions, but its snapshots need {_usage(needed)}"
             for listed in found.snapshots:
                 others = past.ended_in(past.snapshots.keys() - {listed.snapshot.revision})
                 held = _usage({revision: one for revision, one in needed.items() if revision not in others})
                 if listed.held != held:
-                    return f"the snapshot {listed.snapshot.label} of {name} reports {listed.held}, and holds {held}"
+                    return (
+                        f"snapshot {listed.snapshot.label} of {name} reports a usage of {listed.held}, but holds {held}"
+                    )
         rows = sum(len(past.ended_in(past.snapshots)) for past in self._pasts.values())
         if (kept := len([*self._rows(Kind.PAST)])) != rows:
-            return f"{kept} ended versions are kept, and the snapshots show {rows}"
+            return f"{kept} overwritten or deleted versions are kept, but the snapshots need {rows}"
         return super().unsettled()
 
-    # ---- the present
+    # ---- checks of the current state
 
     def _lasting_rows(self) -> list[tuple[bytes, bytes]]:
         return [row for row in self.rows.items() if row[0][0] not in (Kind.STATE, Kind.RESULTS)]
 
     def _summary(self, name: str) -> SnapshotsFound:
         found = self.answer(GetSnapshots(name))
-        assert isinstance(found, SnapshotsFound), "no bucket is deleted"
+        assert isinstance(found, SnapshotsFound), "the bucket must exist, because the workload never deletes buckets"
         return found
 
     def _note_present(self) -> None:
-        """Give the model the snapshots and the versions that exist."""
+        """Record the current snapshots and object versions in the model."""
         buckets = {key: decode_bucket(row) for key, row in self._rows(Kind.BUCKET)}
         self._buckets = {bucket.name: bucket for bucket in buckets.values()}
         copies: dict[str, list[Shown]] = {name: [] for name in self._buckets}
@@ -184,7 +194,9 @@ class SnapshotState(CheckedState):
                 self._pasts[name].erase(key)
             case StartJob(), JobDone(job):
                 scope, source = job.scope, self._pasts[job.scope.bucket]
-                assert scope.point is not None, "no job renames"
+                assert scope.point is not None, (
+                    "the job must have a point in time, because the workload starts no rename jobs"
+                )
                 began, objects = self._pasts[scope.to_bucket].present, objects_of(source.at(scope.point))
                 self._jobs[job.job_id] = _Job(scope.bucket, scope.to_bucket, objects, began, len(source.erased))
             case AdvanceJob(), JobDone(job):
@@ -203,10 +215,13 @@ class SnapshotState(CheckedState):
         else:
             return
         if not is_right:
-            self._world.fail("atomicity", f"{command} has the result {result}; the model has {expected}")
+            self._world.fail("atomicity", f"{command} returned {result}, but the model expects {expected}")
 
     def _check_steps(self, command: AdvanceJob, before: dict[str, Copy]) -> None:
-        """A key that was erased during the job may have got either object."""
+        """Check the target bucket after a step of a restore or clone job.
+
+        Keys that were erased during the job are skipped, because either object is correct for them.
+        """
         job = self._jobs[command.job_id]
         old, new = before[job.target], objects_of(self._pasts[job.target].present)
         for key in set(KEYS) - set(self._pasts[job.source].erased[job.erased :]):
@@ -220,12 +235,16 @@ class SnapshotState(CheckedState):
         assert isinstance(running, JobsFound)
         for job in running.jobs:
             if isinstance(page := self.answer(ListPairs(job.scope, job.base, KEYS[-1])), Failed):
-                self._world.fail("restore", f"{job} cannot read its points: {page}")
+                self._world.fail("restore", f"{job} cannot read the snapshot or point in time that it needs: {page}")
 
     # ---- snapshots and history
 
     def _points(self, name: str) -> list[Point | None]:
-        """The present, the snapshots, the start of the history, and the times just before and at some recent change."""
+        """Return the points in time at which to read the bucket.
+
+        They are the current state (None), the snapshots, the start of the history, and the times just before and at a
+        random recent change.
+        """
         past = self._pasts[name]
         oldest_ms = past.oldest_ms(self._now_ms)
         since_ms = oldest_ms - self._random.choice((0, _NEAR_MS))
@@ -238,14 +257,18 @@ class SnapshotState(CheckedState):
             self._read_point(name, point)
 
     def _read_point(self, name: str, point: Point | None) -> None:
-        """List the versions and the objects at a point, read each version, and compare it with the present."""
+        """List and read the bucket's versions at a point in time, diff them with the current state, and compare all
+        results with the model."""
         past = self._pasts[name]
         alias = name if point is None else alias_of(self._buckets[name], point)
         copy = past.present if point is None else past.at(point)
         versions, objects = self.answer(ListVersions(alias)), self.answer(ListObjects(alias))
         if not isinstance(versions, VersionsFound) or not isinstance(objects, ObjectsFound):
             if point is None or point.revision or point.time_ms >= past.oldest_ms(self._now_ms):
-                self._world.fail("past", f"{alias} is refused at {self._now_ms}: {versions}")
+                self._world.fail(
+                    "past",
+                    f"listing {alias} was refused at {self._now_ms} ms, although that state must be kept: {versions}",
+                )
             return
         if point is not None:
             self._world.counts["reads of a time" if point.time_ms else "reads of a snapshot"] += 1
@@ -263,7 +286,7 @@ class SnapshotState(CheckedState):
         old, new, diff = objects_of(copy), objects_of(past.present), self.answer(DiffBucket(name, point))
         changed = [one.key for one in diff.differences] if isinstance(diff, DiffFound) else diff
         expected = {key for key in KEYS if old.get(key) != new.get(key)}
-        if not self._buckets[name].encrypts_existing:  # a plain object differs from its encrypted copy
+        if not self._buckets[name].encrypts_existing:  # an unencrypted object and its encrypted copy count as different
             expected |= {
                 key for key in old.keys() - expected if self._is_plain(alias, key) != self._is_plain(name, key)
             }
@@ -280,7 +303,7 @@ class SnapshotState(CheckedState):
         if version is None or not version.etag or query.which is None:
             return
         if self._meaning(version)[1] != self._contents[version.etag]:
-            self._world.fail("content", f"{query} has other content than its upload")
+            self._world.fail("content", f"{query} returned content that differs from what was uploaded")
             return
         for part in self._parts(version):
             for ref in part.chunks:
@@ -290,7 +313,7 @@ class SnapshotState(CheckedState):
 
     def _expect(self, what: object, found: object, expected: object) -> None:
         if found != expected:
-            self._world.fail("past", f"{what} has {found} at {self._now_ms}; the model has {expected}")
+            self._world.fail("past", f"{what} returned {found} at {self._now_ms} ms, but the model expects {expected}")
 
 
 def _shown(key: str, version: Version) -> Shown:

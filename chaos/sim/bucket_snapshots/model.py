@@ -1,5 +1,7 @@
-"""A model of a bucket's snapshots and history that copies the whole bucket after each change, and of what transactions
-and jobs do to the present. It knows nothing of rows."""
+"""A reference model of a bucket's snapshots and history, and of the effects of transactions and jobs.
+
+The model copies the entire bucket after each change. It does not depend on how the product stores its rows.
+"""
 
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
@@ -12,7 +14,7 @@ from metaraft.protocol.commands.uploads import CompleteUpload
 
 
 class Object(NamedTuple):
-    """What a copy has in common with its source. Each upload has another ETag."""
+    """The attributes that a copied object shares with its source. Each simulated upload has a unique ETag."""
 
     etag: str
     tags: tuple[tuple[str, str], ...]
@@ -36,22 +38,22 @@ type Objects = dict[tuple[str, str], Object]
 
 
 def current(copy: Copy) -> dict[str, Shown]:
-    """The newest version of each key, unless that is a delete marker."""
+    """Return the newest version of each key, and omit the keys whose newest version is a delete marker."""
     newest = {one.key: one for one in reversed(copy)}
     return {key: one for key, one in newest.items() if one.object is not None}
 
 
 def objects_of(copy: Copy) -> dict[str, Object]:
-    """The current objects by key."""
+    """Return the current objects by key."""
     return {key: one.object for key, one in current(copy).items() if one.object is not None}
 
 
 class Past:
-    """All states of one bucket, and which of them it has promised to keep."""
+    """Every state that one bucket has been in, and which of these states its snapshots and history must keep."""
 
     def __init__(self) -> None:
         self.snapshots: dict[int, int] = {}
-        """The number of each snapshot's copy, by the snapshot's revision."""
+        """For each snapshot's revision, the index of its bucket state in `_copies`."""
         self.erased: list[str] = []
         self._copies: list[Copy] = [()]
         self._times_ms = [0]
@@ -62,47 +64,48 @@ class Past:
         return self._copies[-1]
 
     def note(self, copy: Copy, now_ms: int) -> None:
-        """Note the state after a command."""
+        """Record the state of the bucket after a command, if it has changed."""
         if copy != self.present:
             self._copies.append(copy)
             self._times_ms.append(now_ms)
 
     def note_snapshots(self, revisions: Iterable[int]) -> None:
-        """Note which snapshots exist. A new one has the present state."""
+        """Record which snapshots exist. A new snapshot refers to the current state of the bucket."""
         self.snapshots = {one: self.snapshots.get(one, len(self._copies) - 1) for one in revisions}
 
     def set_history(self, history_ms: int, now_ms: int) -> None:
-        """A longer history does not bring back what has left the shorter one."""
+        """Set the length of the history. Making it longer does not bring back states that have already expired."""
         self._history_ms, self._since_ms = history_ms, self.oldest_ms(now_ms)
 
     def oldest_ms(self, now_ms: int) -> int:
-        """The history has the times from this one until before the present."""
+        """Return the oldest time that the history covers. The history ends just before the current time."""
         return max(self._since_ms, now_ms - self._history_ms)
 
     def erase(self, key: str) -> None:
-        """Take the versions of a key that have ended out of all copies."""
+        """Remove the overwritten and deleted versions of a key from all recorded states."""
         alive = {one.revision for one in self.present}
         self._copies = [tuple(one for one in copy if one.key != key or one.revision in alive) for copy in self._copies]
         self.erased.append(key)
 
     def at(self, point: Point) -> Copy:
-        """The state at a snapshot's revision, or at a time."""
+        """Return the state of the bucket at a snapshot's revision, or at a time."""
         number = self.snapshots[point.revision] if point.revision else bisect_right(self._times_ms, point.time_ms) - 1
         return self._copies[number]
 
     def changes_ms(self, since_ms: int) -> list[int]:
-        """The times of the changes after a time."""
+        """Return the times at which the bucket changed after `since_ms`."""
         return self._times_ms[bisect_right(self._times_ms, since_ms) :]
 
     def ended_in(self, snapshots: Iterable[int]) -> dict[int, Shown]:
-        """The versions of these snapshots that have ended, by their revisions."""
+        """Return the versions that these snapshots show and that have since been overwritten or deleted, by
+        revision."""
         alive = {one.revision for one in self.present}
         copies = (self.at(Point(revision)) for revision in snapshots)
         return {one.revision: one for copy in copies for one in copy if one.revision not in alive}
 
 
 def transacted(objects: Objects, operations: Sequence[Operation]) -> Objects | int:
-    """The objects after a transaction, or the number of the first operation that they do not permit."""
+    """Return the objects after a transaction, or the index of the first operation that must fail."""
     objects = dict(objects)
     for number, operation in enumerate(operations):
         place = operation.bucket, operation.key
@@ -134,6 +137,9 @@ def _holds(condition: Condition, found: Object | None) -> bool:
 
 
 def restored(key: str, source: Mapping[str, Object], began: Copy, before: Copy) -> Object | None:
-    """The object of a key after the step of a restore or a clone. A key that was written since the job began stays."""
+    """Return the object that a key must have after a restore or clone job has processed it.
+
+    A key that a client has written since the job began keeps its object.
+    """
     is_untouched = current(began).get(key) == current(before).get(key)
     return (source if is_untouched else objects_of(before)).get(key)

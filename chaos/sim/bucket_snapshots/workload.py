@@ -1,5 +1,5 @@
-"""Adds transactions, renames and imports to the clients of rewrites, and an operator who takes snapshots, restores and
-erases."""
+"""Extends the workload of the rewrite simulator with transactions, renames and imports, and with an operator who takes
+snapshots, restores buckets and erases keys."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack, suppress
@@ -22,26 +22,26 @@ from metaraft.protocol.queries.jobs import ListJobs, ListPairs
 from metaraft.protocol.queries.objects import GetObject, ListObjects
 
 SNAPSHOTS = 4
-"""The approximate limit of snapshots in one bucket."""
+"""The approximate maximum number of snapshots in one bucket."""
 
 WINDOWS_MS = (0, 0, 5000, 20_000, 60_000)
 CLONES = ("clone-1", "clone-2")
 
 
 class SnapshotWorkload(Workload):
-    """The clients of one process."""
+    """The clients and operators of one API process in the simulation of bucket snapshots."""
 
     def acts(self) -> list[Act]:
-        """What a client does with a key."""
+        """Return the operations from which a client picks at random. Repeated entries are picked more often."""
         own = [self._rename, self._hide, self._tag, self._copy_back, self._import, self._import]
         return [*super().acts(), *3 * [self._transact], *own]
 
     def operators(self) -> list[Callable[[], Awaitable[None]]]:
-        """What runs beside the clients."""
+        """Return the operator tasks that run alongside the clients."""
         return [*super().operators(), self._run_keeper, self._run_jobs]
 
     async def finish(self) -> None:
-        """End the jobs and the schedules, and remove about half of the snapshots."""
+        """Run all jobs to completion, remove the snapshot schedules, and remove about half of the snapshots."""
         while jobs := (await self._meta.read(ListJobs())).jobs:
             await self._advance(jobs[0])
         for name in BUCKETS:
@@ -54,7 +54,8 @@ class SnapshotWorkload(Workload):
     # ---- clients
 
     async def _transact(self, _name: str, _key: str) -> None:
-        """Operations on few keys of both buckets, so that they often depend on each other."""
+        """Commit a random transaction on a few keys of both buckets, so that its operations often depend on each
+        other."""
         random, operations = self._random, []
         places = [(random.choice(BUCKETS), random.choice(KEYS)) for _ in range(3)]
         async with AsyncExitStack() as stack:
@@ -95,7 +96,10 @@ class SnapshotWorkload(Workload):
         await self._meta.commit(DeleteObject(name, key))
 
     async def _import(self, name: str, key: str) -> None:
-        """Give one of a few ids, often after deleting its version. An id may look like the revision of another one."""
+        """Import a version under one of a few version ids, often after deleting the version with that id.
+
+        An imported id may look like the revision of another version.
+        """
         found, data = await self._meta.read(GetObject(name, key)), self._random.randbytes(20)
         ids = (NULL, "of-another-store", "of-another-store", f"{found.version.revision:016x}")
         original = Original(NULL if found.bucket.versioning == "off" else self._random.choice(ids), 1)
@@ -104,14 +108,14 @@ class SnapshotWorkload(Workload):
         put = PutObject(name, found.bucket.bucket_id, key, len(data), data.hex(), "", Inline(data), original=original)
         marker = DeleteObject(name, key, original=original)
         await self._meta.commit(marker if self._world.chance(0.2) else put)
-        self._world.counts["given ids"] += original.version_id != NULL
+        self._world.counts["versions imported with their own id"] += original.version_id != NULL
 
     async def _copy_back(self, name: str, key: str) -> None:
         """Copy an object out of a snapshot or the history, which may be trimmed meanwhile."""
         found = await self._meta.read(GetSnapshots(self._random.choice(BUCKETS)))
         if (point := self._point(found)) is not None:
             await self._meta.commit(await self._copy_of(alias_of(found.past.bucket, point), key, name, key))
-            self._world.counts["copies from the past"] += 1
+            self._world.counts["objects copied from a snapshot or the history"] += 1
 
     def _point(self, found: SnapshotsFound) -> Point | None:
         points = [Point(one.snapshot.revision) for one in found.snapshots]
@@ -122,7 +126,7 @@ class SnapshotWorkload(Workload):
     # ---- operators
 
     async def _run_keeper(self) -> None:
-        """Change what the buckets keep now and then, until cancelled."""
+        """Change the buckets' snapshots, history and versioning at random intervals, until cancelled."""
         while True:
             await self._world.clock.sleep(4 * self._random.random())
             with suppress(TrilithError):
@@ -149,7 +153,7 @@ class SnapshotWorkload(Workload):
             await self._meta.commit(SetVersioning(name, random.choice(("enabled", "suspended"))))
 
     async def _start(self, found: SnapshotsFound, clone: str = "") -> None:
-        """Start a restore, or a clone of that name."""
+        """Start a restore job, or a job that clones the bucket if `clone` specifies a target name."""
         name = found.past.bucket.name
         scope = Scope("clone" if clone else "restore", name, self._point(found), "", clone or name, "")
         new = CreateBucket(clone, "root", self._random.choice(SCHEMES)) if clone else None
@@ -164,7 +168,7 @@ class SnapshotWorkload(Workload):
                     await self._advance(job)
 
     async def _advance(self, job: BucketJob) -> None:
-        """Take the steps for one or two keys, some time after they were read."""
+        """Advance a job by one or two keys, with a random delay between reading the keys and committing the step."""
         page = await self._meta.read(ListPairs(job.scope, job.base, job.cursor))
         await self._world.clock.sleep(self._random.random())
         pairs = page.pairs[: self._random.randint(1, 2)]

@@ -1,7 +1,7 @@
-"""The client of a simulated chunk daemon, with the interface and the errors of the real one.
+"""The client of a simulated chunk daemon, with the same interface and errors as the real client.
 
-A message arrives after a delay, even if its sender has given up or died by then, and some arrive twice. One that was
-sent to a process that has ended since does not arrive.
+A message arrives after a delay, even if its sender has timed out or crashed by then, and some messages arrive twice. A
+message is lost if the daemon stops or restarts before it arrives.
 """
 
 from collections.abc import AsyncIterator, Buffer, Callable, Sequence
@@ -25,10 +25,10 @@ _POLL_S = 0.5
 
 
 class SimulatedClient(ChunkClient):
-    """The connection of one process to one daemon."""
+    """The simulated connection from one process to one chunk daemon."""
 
     def __init__(self, world: World, process: Process, daemon: Daemon, node: ChunkdConfig) -> None:
-        self.name = node.name  # nothing of the real client is used but its type
+        self.name = node.name  # no super().__init__(): the real client is only inherited for its type
         self.disk_id = bytes.fromhex(node.disk_id)
         self.zone = node.zone
         self.weight = node.weight
@@ -41,7 +41,7 @@ class SimulatedClient(ChunkClient):
 
     @classmethod
     def to_all(cls, world: World, process: Process, daemons: dict[str, Daemon], meta: Metadata) -> Nodes:
-        """The connections of a process to all daemons, including those that are added later."""
+        """Connect a process to all chunk daemons, including the daemons that are added later."""
 
         def client(node: ChunkdConfig, *_: object) -> ChunkClient:
             return cls(world, process, daemons[node.name], node)
@@ -54,7 +54,7 @@ class SimulatedClient(ChunkClient):
         return SimulatedClient(self._world, self._process, self._daemon, node)
 
     @property
-    def connections(self) -> int:  # type: ignore[override] # the real one counts in an attribute
+    def connections(self) -> int:  # type: ignore[override]  # a plain attribute in the real client
         return self._daemon.starts + self._process.cuts(self.name)
 
     @property
@@ -89,12 +89,14 @@ class SimulatedClient(ChunkClient):
         uploads: int = 0,
     ) -> None:
         stripes = self._world.stripes
-        assert stripes is None or bytes(data) + tail == stripes.data[chunk_id], "a fragment has the bytes of its id"
+        assert stripes is None or bytes(data) + tail == stripes.data[chunk_id], (
+            "the data of the fragment does not match its id"
+        )
         store = self._daemon.copy if self._process.name.startswith("steward") else self._daemon.put
         await self._deliver(partial(store, chunk_id, seen, self.disk_id), deadline)
 
     def maybe_put_nowait(self, *_arguments: object, **_options: object) -> None:
-        return None  # the few bytes of a simulated chunk stand for a large one
+        return None  # simulated chunks represent large ones, so the fast path for small chunks is off
 
     @asynccontextmanager
     async def get(  # type: ignore[override] # callers only iterate over the pieces
@@ -102,7 +104,10 @@ class SimulatedClient(ChunkClient):
     ) -> AsyncIterator[AsyncIterator[bytes]]:
         stripes = self._world.stripes
         if stripes is None:
-            raise Corrupt("ChunkCorrupt", "only corrupt replicas are read, and these have a single block")
+            raise Corrupt(
+                "ChunkCorrupt",
+                "simulated corruption: a replica is only read when it is corrupt, and its single block is bad",
+            )
         await self._deliver(partial(self._daemon.read, chunk_id), deadline)
         self._world.counts["fragments read by the steward"] += 1
         yield one_piece(stripes.data[chunk_id][offset : offset + length])
@@ -170,7 +175,10 @@ class SimulatedClient(ChunkClient):
         return [errors.get(chunk_id) for chunk_id in ids]
 
     async def _deliver[T](self, message: Callable[[], T], deadline: float, repeated: float = 0.003) -> T:
-        """Deliver a message, and return the daemon's response. `repeated`: how likely it arrives once more."""
+        """Deliver a message, and return the daemon's response.
+
+        `repeated` is the probability that the message arrives a second time.
+        """
         world, connection = self._world, self.connections
         if not self.connected:
             await trio.lowlevel.checkpoint()
@@ -198,7 +206,7 @@ class SimulatedClient(ChunkClient):
         return response
 
     def _arrival(self) -> float:
-        """When a message that is sent now reaches the daemon."""
+        """Return the time at which a message that is sent now reaches the daemon."""
         return max(trio.current_time() + self._world.delay(), self._daemon.paused_until, self._process.paused_until)
 
     def _arrive_late(self, at: float, message: Callable[[], object]) -> None:
@@ -212,7 +220,7 @@ class SimulatedClient(ChunkClient):
 
 
 def one_piece(data: bytes) -> AsyncIterator[bytes]:
-    """The pieces of a read that has only one."""
+    """Return an async iterator that yields `data` as its only item."""
     send, receive = trio.open_memory_channel[bytes](1)
     with send:
         send.send_nowait(data)
@@ -220,7 +228,7 @@ def one_piece(data: bytes) -> AsyncIterator[bytes]:
 
 
 def errors_of(call: Callable[[bytes], None], ids: Sequence[bytes]) -> dict[bytes, TrilithError]:
-    """Make a call for each chunk of a batch, and return the errors by chunk."""
+    """Call `call` for each chunk of a batch, and return the errors by chunk id."""
     errors = {}
     for chunk_id in ids:
         try:

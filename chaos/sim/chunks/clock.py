@@ -12,7 +12,7 @@ import trio
 
 
 class VirtualClock(trio.abc.Clock):
-    """Begins at 0."""
+    """A trio clock that starts at 0 and jumps to the next timer whenever no task can run."""
 
     def __init__(self) -> None:
         self._now = 0.0
@@ -20,18 +20,18 @@ class VirtualClock(trio.abc.Clock):
         self._order = 0
 
     def start_clock(self) -> None:
-        """Nothing to do."""
+        """Do nothing, because the virtual clock needs no setup."""
 
     def stop(self) -> None:
-        """Forget the timers of the tasks that have ended, so that no time passes while trio shuts down."""
+        """Discard the timers of finished tasks, so that no virtual time passes while trio shuts down."""
         self._timers.clear()
 
     def current_time(self) -> float:
-        """The virtual time."""
+        """Return the virtual time in seconds."""
         return self._now
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """No task can run: jump to this deadline, or to the next timer, and wake its task."""
+        """Jump to the deadline, or to an earlier timer and wake its task. Trio calls this when no task can run."""
         timers = self._timers
         if timers and timers[0][0] <= deadline:
             at, _, waiting = heapq.heappop(timers)
@@ -45,7 +45,7 @@ class VirtualClock(trio.abc.Clock):
         return 0.0
 
     async def sleep_until(self, deadline: float) -> None:
-        """As `trio.sleep_until`."""
+        """Sleep until the virtual time `deadline`. This is a faster equivalent of `trio.sleep_until`."""
         waiting = [trio.lowlevel.current_task()]
         self._order += 1
         heapq.heappush(self._timers, (deadline, self._order, waiting))
@@ -57,5 +57,5 @@ class VirtualClock(trio.abc.Clock):
         await trio.lowlevel.wait_task_rescheduled(abort)
 
     async def sleep(self, seconds: float) -> None:
-        """As `trio.sleep`."""
+        """Sleep for `seconds` of virtual time. This is a faster equivalent of `trio.sleep`."""
         await self.sleep_until(self._now + seconds)

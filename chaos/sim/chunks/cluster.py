@@ -18,17 +18,18 @@ from cluster.config import ChunkdConfig
 from metaraft.protocol.calls import MetaCalls
 
 BUCKETS = {"two": 2, "three": 3, ARCHIVE: 3}
-"""Buckets, and the copies that they keep at first."""
+"""The names of the buckets, each with its initial number of copies."""
 
 CLIENTS = 14
-"""Clients of each API process."""
+"""The number of clients of each API process."""
 
 ZONES = 3
-"""So few that most zones have several disks, and that a removal can leave only two."""
+"""The number of zones. It is small so that most zones have several disks, and removing a disk can leave only two
+zones."""
 
 
 class Cluster:
-    """Everything that runs. `apis` and `stewards` are restarted when they are killed."""
+    """All processes of the simulated cluster. The `apis` and `stewards` are restarted when they are killed."""
 
     def __init__(self, world: World, size: int) -> None:
         self.world = world
@@ -49,18 +50,18 @@ class Cluster:
         return node
 
     def new_disk(self) -> Disk:
-        """An empty disk."""
+        """Create an empty disk, and register it with the invariant checker."""
         disk = Disk(self.world.random.randbytes(16))
         self.checker.disks[disk.disk_id] = disk
         return disk
 
     def discard(self, disk: Disk) -> None:
-        """A disk that is not in use any more is gone for good."""
+        """Mark a removed disk as permanently lost, and check that no chunk depended on it."""
         disk.lost = True
         self.checker.check_all()
 
     def connect(self, process: Process) -> tuple[MetadataClient, Nodes]:
-        """The connections of one process."""
+        """Return a metadata client and chunk daemon clients for the process."""
         meta = MetadataClient(self.world, process, self.state)
         return meta, SimulatedClient.to_all(self.world, process, self.daemons, meta)
 
@@ -73,7 +74,7 @@ class Cluster:
                 nursery.start_soon(steward.run, self._maintain)
 
     async def _serve(self, process: Process) -> None:
-        """An API process, and its clients."""
+        """Run an API process and its clients until cancelled."""
         meta, nodes = self.connect(process)
         uploader = Uploader(self.world, nodes, meta, self.damage)
         workload = Workload(

@@ -10,30 +10,32 @@ from metaraft.protocol.model import Coded
 CHUNK_BYTES = 1000
 
 CONTENTS = 1000
-"""Chunks that objects are made of (many lose their last reference, and are stored again later)."""
+"""The number of distinct chunks that objects are made of. Many of them lose their last reference and are stored again
+later."""
 
 _DATA = {name_chunk(data)[0]: data for data in (Random(n).randbytes(CHUNK_BYTES) for n in range(CONTENTS + 200))}
 
 POOL = tuple(_DATA)[:CONTENTS]
 ARCHIVED = tuple(_DATA)[CONTENTS:]
-"""The chunks of the objects that live for long."""
+"""The ids of the chunks that long-lived objects are made of."""
 
 
 class Stripes:
-    """The fragments of all chunks under one scheme. `stripe_of` maps their ids to those of their chunks."""
+    """The fragments of all simulated chunks under one erasure coding scheme. `stripe_of` maps fragment ids to chunk
+    ids."""
 
     def __init__(self, scheme: Coded) -> None:
         self.scheme = scheme
         self.fragments = {chunk_id: self._encoded(data) for chunk_id, data in _DATA.items()}
         self.ids = {chunk_id: [one.fragment_id for one in some] for chunk_id, some in self.fragments.items()}
         self.stripe_of = {name: chunk_id for chunk_id, names in self.ids.items() for name in names}
-        # No fragment has a whole block, so all its bytes are in its tail.
+        # Every fragment is smaller than a block, so all its bytes are in its tail.
         self.data = {one.fragment_id: one.tail for some in self.fragments.values() for one in some}
 
     def _encoded(self, data: bytes) -> list[Fragment]:
         parity = memoryview(bytearray(self.scheme.m * Shape(self.scheme, len(data)).slice_bytes))
         encoded = encode(self.scheme, memoryview(data), name_chunk(data)[1], parity)
-        return [one._replace(blocks=memoryview(b"")) for one in encoded]  # frees the parity
+        return [one._replace(blocks=memoryview(b"")) for one in encoded]  # drops the reference to the parity buffer
 
 
 stripes_of = cache(Stripes)

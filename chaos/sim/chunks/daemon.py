@@ -1,7 +1,7 @@
-"""A chunk daemon and its disk: the rules of `chunkd.store.store` over a dict. The memory of acknowledgements is real.
+"""A simulated chunk daemon and its disk, which apply the rules of `chunkd.store.store` to a dict.
 
-Each method runs when the message arrives; it takes no time, since the real store handles put, renew, delete and report
-of one chunk one at a time.
+The daemon tracks acknowledged revisions with the product's own `Seen` class. Each method runs when its message arrives
+and takes no time, because the real store serializes put, renew, delete and report for each chunk.
 """
 
 import math
@@ -16,15 +16,16 @@ from cluster.config import ChunkdConfig
 from cluster.errors import Corrupt, Refused, Unavailable
 
 NEARLY_FULL = 0.9
-"""Share of the capacity from which on garbage must be deleted soon."""
+"""The fraction of the capacity at which a disk reports that it is nearly full, so that garbage is deleted sooner."""
 
 
 class Disk:
-    """A disk.
+    """A simulated disk, which stores only chunk ids.
 
-    `replicas` maps chunk ids to whether the bytes are good. `damaged`: chunks whose replicas an injected fault has
-    destroyed, until they are stored again. `relied_on`: when the steward was last told that a replica is good. `lost`:
-    the whole disk is gone.
+    * `replicas` maps each chunk id to whether the replica is intact.
+    * `damaged` has the chunks whose replicas an injected fault has destroyed, until they are stored again.
+    * `relied_on` has the time at which each replica was last reported to the steward as intact.
+    * `lost` is set when the entire disk is gone.
     """
 
     def __init__(self, disk_id: bytes) -> None:
@@ -38,7 +39,7 @@ class Disk:
 
 
 class Daemon:
-    """The daemon of one node. `on_deleted` is called with each replica that it has deleted."""
+    """A simulated chunk daemon. It calls `on_deleted` for each replica that it deletes."""
 
     def __init__(self, node: ChunkdConfig, disk: Disk, on_deleted: Callable[[Disk, bytes], None]) -> None:
         self.node = node
@@ -50,8 +51,11 @@ class Daemon:
         self.start()
 
     def start(self) -> None:
-        """Start the process: it has forgotten all acknowledgements, and what readers and writers reported."""
-        assert not self.disk.lost, "it would acknowledge files that the checks count as gone"
+        """Start or restart the daemon, which loses its in-memory record of acknowledgements and of reported
+        problems."""
+        assert not self.disk.lost, (
+            "a daemon must not start on a lost disk: it would acknowledge files that the checker considers gone"
+        )
         self.starts += 1
         self.running = True
         self.failed = False
@@ -60,7 +64,7 @@ class Daemon:
         self.short = ShortChunks()
 
     def stop(self) -> None:
-        """End the process."""
+        """Stop the daemon."""
         self.running = False
 
     def recover(self) -> None:
@@ -71,7 +75,7 @@ class Daemon:
     # ---- calls
 
     def put(self, chunk_id: bytes, seen: int, disk_id: bytes) -> None:
-        """Store a chunk, or verify the replica that exists."""
+        """Store a chunk, or verify its replica if the disk already has one."""
         self._check_writable(disk_id)
         disk = self.disk
         if disk.replicas.get(chunk_id) is False:
@@ -89,7 +93,7 @@ class Daemon:
         self.disk.relied_on[chunk_id] = trio.current_time()
 
     def renew(self, ids: Sequence[bytes], seen: int, disk_id: bytes) -> list[bool]:
-        """Acknowledge chunks again. Their bytes are not read."""
+        """Renew the acknowledgements of chunks without reading their data, and return which of the chunks exist."""
         self._check_writable(disk_id)
         there = [chunk_id in self.disk.replicas for chunk_id in ids]
         for chunk_id, has in zip(ids, there, strict=True):
@@ -98,7 +102,8 @@ class Daemon:
         return there
 
     def delete(self, ids: Sequence[bytes], horizon: int, disk_id: bytes) -> list[bool]:
-        """Delete the chunks whose every acknowledgement was below the horizon."""
+        """Delete each chunk that was only acknowledged at revisions below `horizon`, and return which chunks are
+        gone."""
         self._check_writable(disk_id)
         self.seen.note_horizon(1, horizon)
         return [self._delete(chunk_id, horizon) for chunk_id in ids]
@@ -113,17 +118,17 @@ class Daemon:
         return True
 
     def have(self, ids: Sequence[bytes], disk_id: bytes) -> list[bool]:
-        """Which chunks exist."""
+        """Return for each chunk whether the disk has a replica."""
         self._check_disk(disk_id)
         return [chunk_id in self.disk.replicas for chunk_id in ids]
 
     def page(self, after: bytes, limit: int) -> tuple[tuple[bytes, ...], bool]:
-        """Ids greater than `after`, and whether more follow."""
+        """Return up to `limit` chunk ids greater than `after`, and whether more follow."""
         found = sorted(chunk_id for chunk_id in self.disk.replicas if chunk_id > after)
         return tuple(found[:limit]), len(found) > limit
 
     def read(self, chunk_id: bytes) -> None:
-        """Send a whole chunk to another daemon."""
+        """Simulate reading an entire chunk. Raises an error if the replica is missing or corrupt."""
         good = self.disk.replicas.get(chunk_id, False if chunk_id in self.disk.quarantined else None)
         if good is None:
             raise Refused("NoSuchChunk", "the chunk is not on this disk")
@@ -131,7 +136,7 @@ class Daemon:
             raise Corrupt("ChunkCorrupt", "a block does not match its hash")
 
     def report(self, chunk_id: bytes) -> Verdict:
-        """Verify a replica."""
+        """Verify a replica, quarantine it if it is corrupt, and return the verdict."""
         good = self.disk.replicas.get(chunk_id)
         if good:
             self.disk.relied_on[chunk_id] = trio.current_time()
@@ -149,11 +154,12 @@ class Daemon:
             self.report(chunk_id)
 
     def present(self, boot: bytes, revision: int) -> None:
-        """Set the revision that replaces the forgotten ones."""
+        """Set the current revision, which stands in for the acknowledged revisions that the daemon lost when it
+        restarted."""
         self.seen.set_current_revision(1, boot, revision)
 
     def status(self) -> NodeStatus:
-        """State of daemon and disk."""
+        """Return the status of the daemon and its disk."""
         disk = self.disk
         used, free = len(disk.replicas), disk.capacity - len(disk.replicas)
         state: DiskState = "failed" if self.failed else "full" if free <= 0 else "ok"
@@ -177,7 +183,7 @@ class Daemon:
 
     def _check_disk(self, disk_id: bytes) -> None:
         if disk_id != self.disk.disk_id:
-            raise Refused("WrongDisk", f"{self.name} has another disk")
+            raise Refused("WrongDisk", f"the disk id in the request does not match the disk of {self.name}")
 
     def _check_writable(self, disk_id: bytes) -> None:
         self._check_disk(disk_id)

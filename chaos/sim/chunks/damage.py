@@ -1,8 +1,9 @@
-"""Destroys replicas, but never the last good one that the product relies on.
+"""Destroys simulated replicas, but never the last intact replica that the product relies on.
 
-An upload relies on W replicas, which may be 2, so it loses one of them at most. A chunk that is referenced keeps at
-least one good holder. A replica that was verified a moment ago may be the reason why another one is being dropped, so
-it is left alone for a while. Likewise, a stripe keeps k good fragments, and its upload loses those of one disk at most.
+An upload relies on its write quorum of W replicas, which may be 2, so it loses at most one of them. A referenced chunk
+keeps at least one intact replica on a disk that the metadata lists. A recently verified replica may be the reason why
+the steward is dropping another one, so it is spared for a while. Likewise, a stripe keeps k intact fragments, and its
+upload loses the fragments of at most one disk.
 """
 
 import math
@@ -19,11 +20,12 @@ COMMIT_S_MAX = 5.0
 """A command that was sent is applied within this time, or refused as too late."""
 
 RELIED_ON_S = 30.0
-"""How long such a replica stays good (longer than the steward works on a page of chunks)."""
+"""How long a replica is spared from damage after it was verified. This is longer than the steward works on a page of
+chunks."""
 
 
 class _Upload:
-    """The chunks of an upload, and those of which a replica was destroyed since it began."""
+    """An upload in progress: its chunks, and which of them have lost a replica since the upload began."""
 
     def __init__(self, chunk_ids: Iterable[bytes]) -> None:
         self.chunk_ids = frozenset(chunk_ids)
@@ -41,7 +43,8 @@ class Damage:
 
     @contextmanager
     def uploading(self, chunk_ids: Sequence[bytes]) -> Iterator[None]:
-        """An upload is in progress. Its command may be applied a little later."""
+        """Protect the chunks of an upload during the context and a little longer, because its commit may be applied
+        late."""
         upload = _Upload(chunk_ids)
         self._uploads.append(upload)
         try:
@@ -52,7 +55,7 @@ class Damage:
                 self._uploads.popleft()
 
     def corrupt(self, disk: Disk, chunk_id: bytes) -> bool:
-        """Corrupt a replica, unnoticed. Returns whether that was allowed."""
+        """Silently corrupt a replica unless the product relies on it. Return whether the replica was corrupted."""
         if not self._may_destroy(disk, chunk_id):
             return False
         self._note(disk, chunk_id)
@@ -60,7 +63,7 @@ class Damage:
         return True
 
     def lose(self, disk: Disk, chunk_id: bytes) -> bool:
-        """Remove a replica, unnoticed. Returns whether that was allowed."""
+        """Silently delete a replica unless the product relies on it. Return whether the replica was deleted."""
         if not self._may_destroy(disk, chunk_id):
             return False
         self._note(disk, chunk_id)
@@ -68,7 +71,8 @@ class Damage:
         return True
 
     def lose_all(self, disk: Disk) -> bool:
-        """Destroy a disk. Returns whether that was allowed."""
+        """Destroy an entire disk unless the product relies on one of its replicas. Return whether the disk was
+        destroyed."""
         if not all(self._may_destroy(disk, chunk_id) for chunk_id in disk.replicas):
             return False
         for chunk_id in disk.replicas:

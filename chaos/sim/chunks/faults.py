@@ -1,4 +1,5 @@
-"""Faults of processes, connections, disks and metadata, at random times. A seed has some kinds of them."""
+"""Injects faults into processes, connections, disks and metadata at random times. Each seed uses a random subset of the
+fault kinds."""
 
 from collections.abc import Callable
 
@@ -13,12 +14,12 @@ INTERVAL_S = 1.0
 """Mean time between two faults."""
 
 SCRUB_S = 60.0
-"""Within this time after the last fault each daemon verifies its replicas: until then the steward meets corrupt
-ones."""
+"""The time after the last fault within which each daemon scrubs its replicas. Until then, the steward can encounter
+corrupt replicas."""
 
 
 class Faults:
-    """Injects faults until the world is not faulty any more; then `end` repairs what was broken."""
+    """Injects random faults while `World.is_faulty` is set. Afterwards, `end` undoes the faults."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -43,7 +44,7 @@ class Faults:
         self._kinds = cluster.world.random.sample(kinds, cluster.world.random.randint(3, len(kinds)))
 
     async def inject(self) -> None:
-        """Inject faults while the world is faulty."""
+        """Inject random faults for as long as `World.is_faulty` is set."""
         world = self._world
         while world.is_faulty:
             await trio.sleep(2 * INTERVAL_S * world.random.random())
@@ -54,7 +55,7 @@ class Faults:
             fault()
 
     def end(self) -> None:
-        """Repair everything but what the product must repair."""
+        """Undo all faults, except for the damage to replicas, which the product must repair."""
         for daemon in self._cluster.daemons.values():
             daemon.disk.capacity = float("inf")
             if (daemon.failed or not daemon.running) and not daemon.disk.lost:
@@ -67,13 +68,13 @@ class Faults:
         return self._world.random.choice([*self._cluster.daemons.values()])
 
     def _restart_daemons(self) -> None:
-        """Restart some daemons at once, as an upgrade does."""
+        """Restart several daemons at the same time, as an upgrade does."""
         for daemon in self._cluster.daemons.values():
             if daemon.running and self._world.chance(0.6):
                 daemon.start()
 
     def _stop_daemon(self) -> None:
-        """Stop a daemon for a while: sometimes until its replicas are made elsewhere."""
+        """Stop a daemon for a while, sometimes long enough for its replicas to be recreated on other disks."""
         daemon, running = self._daemon(), [daemon for daemon in self._cluster.daemons.values() if daemon.running]
         if not daemon.running or len(running) <= 3:
             return
@@ -93,7 +94,10 @@ class Faults:
         process.disconnect(self._daemon().name, self._until(8))
 
     def _cut_off_zone(self) -> None:
-        """Cut off the daemons of one zone at a time: sometimes until their replicas are made elsewhere."""
+        """Disconnect all daemons of one zone, sometimes long enough for their replicas to be recreated on other disks.
+
+        Only one zone is disconnected at a time.
+        """
         if self._zone_returns > trio.current_time():
             return
         disks = self._cluster.checker.registered.values()
@@ -104,7 +108,7 @@ class Faults:
                 process.disconnect(name, until)
 
     def _fail_disk(self) -> None:
-        """The disk takes no writes until its daemon is restarted."""
+        """Make a random disk reject writes until its daemon is restarted."""
         daemon = self._daemon()
         daemon.failed = True
         self._world.arrive_late(self._until(15), daemon.recover)
@@ -124,12 +128,12 @@ class Faults:
             self._world.counts["corrupt replicas"] += self._cluster.damage.corrupt(disk, chunk_id)
 
     def _lose_replicas(self) -> None:
-        """As `_corrupt_replicas`, with files that vanish."""
+        """Silently delete the replicas of some chunks from all disks but one."""
         for disk, chunk_id in self._replicas():
             self._world.counts["lost replicas"] += self._cluster.damage.lose(disk, chunk_id)
 
     def _replicas(self) -> list[tuple[Disk, bytes]]:
-        """All replicas of a few chunks, or three of their fragments."""
+        """Pick a few random chunks, and return all their replicas, or three fragments of each with erasure coding."""
         chosen = self._world.random.sample(POOL, 10) + self._world.random.sample(ARCHIVED, 20)
         if (stripes := self._world.stripes) is not None:
             chosen = [name for chunk_id in chosen for name in self._world.random.sample(stripes.ids[chunk_id], 3)]
@@ -151,7 +155,7 @@ class Faults:
         self._world.random.choice(self._cluster.stewards).kill()
 
     def _pause_process(self) -> None:
-        """Pause a process: a steward may lose its lease, and continue with what it has read before."""
+        """Pause an API process or a steward. A steward may lose its lease, and then continue with stale data."""
         process: Process = self._world.random.choice([*self._cluster.apis, *self._cluster.stewards])
         process.paused_until = self._until(15)
 

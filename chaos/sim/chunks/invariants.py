@@ -1,13 +1,15 @@
 """Invariants of replicas and references, checked after each step that could break one.
 
-* A disk that the metadata names for a referenced chunk has the chunk, unless an injected fault destroyed that replica.
-* Each referenced chunk has a good replica, and loses a holder only if the disk was removed or enough others are left.
+* A disk that the metadata lists for a referenced chunk (a holder) stores the chunk, unless an injected fault destroyed
+  that replica.
+* Each referenced chunk has an intact replica, and loses a holder only if the disk was removed or enough other holders
+  are left.
 * With three zones or more, a chunk has holders in two zones when a client's command references it, and after it has
   lost a holder that is still in use.
 * The reference count of a chunk is the number of references to it.
 
-When all faults have ended, everything must settle: each chunk is on the disks where placement wants it, with good
-replicas alone, and the disks have nothing else.
+After all faults have stopped, the cluster must settle: each chunk is on the disks that placement selects, all its
+replicas are intact, and the disks store nothing else.
 """
 
 from collections import Counter
@@ -47,19 +49,19 @@ type _Counts = Counter[tuple[bytes, bytes]]
 
 
 class InvariantChecker:
-    """The disks, and the chunk rows as they are now."""
+    """Checks the invariants of replicas by comparing the simulated disks with the chunk rows of the metadata."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.disks: dict[bytes, Disk] = {}
         """All disks that ever existed."""
         self.registered: dict[bytes, DiskRow] = {}
-        """The rows of the disks in use."""
+        """The metadata rows of the disks that have not been removed, by disk id."""
         self.rows: dict[bytes, dict[bytes, Chunk]] = {}
         """Chunk rows by chunk id and scheme."""
 
     def on_change(self, rows: MemoryRows, keys: Iterable[bytes], command: AnyCommand) -> None:
-        """A command has changed rows of chunks or disks."""
+        """Check the invariants after a command has changed the chunk rows or disk rows with these keys."""
         referenced = []
         for key in keys:
             if key[0] == Kind.DISK:
@@ -76,7 +78,8 @@ class InvariantChecker:
             schemes[scheme] = chunk
             if chunk.count:
                 referenced.append((chunk_id, scheme, before, chunk))
-        for chunk_id, scheme, before, chunk in referenced:  # only now, because a stripe has several rows
+        # After all rows are updated, because a stripe has several rows.
+        for chunk_id, scheme, before, chunk in referenced:
             self._check(chunk_id, chunk)
             if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):
                 self._check_zones(chunk_id, chunk, "acknowledged")
@@ -97,7 +100,7 @@ class InvariantChecker:
             self.check_all()
 
     def on_deleted(self, disk: Disk, chunk_id: bytes) -> None:
-        """A daemon has deleted a replica."""
+        """Check the invariants of a chunk after a daemon has deleted one of its replicas."""
         self._world.counts["deleted replicas"] += 1
         for chunk in self.rows.get(chunk_id, {}).values():
             if chunk.count:
@@ -118,44 +121,54 @@ class InvariantChecker:
             is_good = is_good or (good is True and not disk.lost)
             if good is None and disk_id in self.registered and not disk.lost and chunk_id not in disk.damaged:
                 self._world.fail(
-                    "dangling reference", f"{disk_id.hex()[:4]} does not have {chunk_id.hex()[:8]}, {chunk}"
+                    "dangling reference",
+                    f"disk {disk_id.hex()[:4]} lacks chunk {chunk_id.hex()[:8]}, "
+                    f"although the metadata lists it there: {chunk}",
                 )
         if not is_good:
             self._check_durable(chunk_id, chunk)
 
     def _check_durable(self, chunk_id: bytes, chunk: Chunk) -> None:
         if not self.is_readable(chunk_id):
-            self._world.fail("durability", f"no good replica of {chunk_id.hex()[:8]} is left, {chunk}")
+            self._world.fail("durability", f"no intact replica of chunk {chunk_id.hex()[:8]} is left: {chunk}")
 
     def _check_dropped(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
         dropped = self.registered.keys() & set(before.holders).difference(after.holders)
         if dropped and len(self.registered.keys() & set(after.holders)) < copies:
-            self._world.fail("holders", f"{chunk_id.hex()[:8]} is needed on {_short(dropped)}: {before}, {after}")
+            self._world.fail(
+                "holders",
+                f"chunk {chunk_id.hex()[:8]} has too few replicas after it was dropped from {_short(dropped)}: "
+                f"before {before}, after {after}",
+            )
         if dropped:
             self._check_zones(chunk_id, after, "left")
 
     def _check_zones(self, chunk_id: bytes, chunk: Chunk, how: str) -> None:
         held = {disk.zone for disk in self.registered.values() if disk.disk_id in chunk.holders}
         if len(held) < 2 and len({disk.zone for disk in self.registered.values()}) >= 3:
-            self._world.fail("zones", f"{chunk_id.hex()[:8]} was {how} in {', '.join(held)} alone: {chunk}")
+            self._world.fail(
+                "zones", f"chunk {chunk_id.hex()[:8]} was {how} with replicas only in zone {', '.join(held)}: {chunk}"
+            )
 
     def good_on(self, chunk_id: bytes) -> list[bytes]:
-        """The disks with a good replica."""
+        """Return the ids of the disks that store an intact replica of the chunk."""
         return [disk.disk_id for disk in self.disks.values() if disk.replicas.get(chunk_id) and not disk.lost]
 
     def is_readable(self, chunk_id: bytes) -> bool:
-        """Whether the disks have the chunk's bytes."""
+        """Return whether the chunk's data can still be read from the disks."""
         return bool(self.good_on(chunk_id))
 
     def is_needed(self, disk_id: bytes, chunk_id: bytes) -> bool:
-        """Whether the product relies on this file, because no other holder has a good one."""
+        """Return whether the product relies on this replica, because no other disk that the metadata lists has an
+        intact one."""
         others = set(self.good_on(chunk_id)) & self.registered.keys() - {disk_id}
         return any(others.isdisjoint(chunk.holders) for chunk in self.rows.get(chunk_id, {}).values() if chunk.count)
 
-    # ---- at the end
+    # ---- checks at the end of a run
 
     def check_counts(self, rows: MemoryRows) -> None:
-        """Count all references and objects, and compare."""
+        """Recount all chunk references and objects, and compare the results with the stored reference counts and
+        usage."""
         counts: _Counts = Counter()
         usage: Counter[bytes] = Counter()
         objects: Counter[bytes] = Counter()
@@ -173,22 +186,24 @@ class InvariantChecker:
                     _count(counts, decode_trash(value).parts)
                 case Kind.PART_CHUNKS:
                     head = rows.get(bytes([Kind.PART]) + key[1:])
-                    assert head is not None, "a part has two rows"
+                    assert head is not None, "a part has a row for its chunks, but no header row"
                     _add(counts, scheme_bytes(decode_part_head(head).scheme), decode_part_chunks(value))
         found = self._stored_counts(rows)
         if found != dict(counts):
             wrong = sorted(key[1].hex()[:8] for key in found.keys() | counts.keys() if found.get(key, 0) != counts[key])
-            self._world.fail("reference counts", f"the counts of {len(wrong)} chunks are wrong: {wrong[:5]}")
+            self._world.fail("reference counts", f"the reference counts of {len(wrong)} chunks are wrong: {wrong[:5]}")
         for key, value in rows.items():
             if key[0] == Kind.BUCKET_USAGE:
                 counted = decode_usage(value)
                 if (counted.bytes, counted.objects) != (usage[key[1:]], objects[key[1:]]):
-                    self._world.fail("usage", f"{counted}, but there are {objects[key[1:]]} objects")
+                    self._world.fail(
+                        "usage", f"the stored bucket usage is {counted}, but the bucket has {objects[key[1:]]} objects"
+                    )
         for fault in wrong_quotas(rows, 1):
             self._world.fail("usage", fault)
 
     def _stored_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
-        """The counts above 0 of the rows that versions and parts reference, by scheme and chunk id."""
+        """Return the stored reference count of each referenced chunk, by scheme and chunk id."""
         return {
             (scheme, chunk_id): chunk.count
             for chunk_id, schemes in self.rows.items()
@@ -197,35 +212,35 @@ class InvariantChecker:
         }
 
     def _homes(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
-        """The disks on which a file belongs."""
+        """Return the ids of the disks that placement selects for the chunk."""
         active = [disk for disk in self.registered.values() if disk.state == "active"]
         return [disk.disk_id for disk in place(chunk_id, active)[: parse_scheme(scheme).disks]]
 
     def unsettled(self, rows: MemoryRows) -> str | None:
-        """What is not yet as it should be, or None."""
+        """Describe a difference from the expected final state, or return None if the cluster has settled."""
         for kind in (Kind.TRASH, Kind.ZERO, Kind.CONVERSION, Kind.UPLOAD):
             start = space_key(1, kind)
             if rows.first(start, successor(start)) is not None:
-                return f"there are rows of the kind {kind.name}"
+                return f"the metadata still has {kind.name} rows"
         wanted: dict[bytes, set[bytes]] = {disk_id: set() for disk_id in self.registered}
         for chunk_id, schemes in self.rows.items():
             for scheme, chunk in schemes.items():
                 home = set(self._homes(chunk_id, scheme))
                 holders = self.registered.keys() & set(chunk.holders)
                 if holders != home:
-                    return f"{chunk_id.hex()[:8]} is on {_short(holders)}, and belongs on {_short(home)}"
+                    return f"chunk {chunk_id.hex()[:8]} is on {_short(holders)}, but belongs on {_short(home)}"
                 for disk_id in home:
                     wanted[disk_id].add(chunk_id)
         for disk_id, chunks in wanted.items():
             disk = self.disks[disk_id]
             if disk.quarantined:
-                return f"{disk_id.hex()[:4]} has {len(disk.quarantined)} replicas in quarantine"
+                return f"disk {disk_id.hex()[:4]} has {len(disk.quarantined)} replicas in quarantine"
             if bad := [chunk_id for chunk_id, good in disk.replicas.items() if not good]:
-                return f"{disk_id.hex()[:4]} has {len(bad)} corrupt replicas"
+                return f"disk {disk_id.hex()[:4]} has {len(bad)} corrupt replicas"
             if leaked := disk.replicas.keys() - chunks:
-                return f"{disk_id.hex()[:4]} has {len(leaked)} replicas that no row names"
+                return f"disk {disk_id.hex()[:4]} has {len(leaked)} replicas that the metadata does not list"
             if missing := chunks - disk.replicas.keys():
-                return f"{disk_id.hex()[:4]} misses {len(missing)} replicas"
+                return f"disk {disk_id.hex()[:4]} is missing {len(missing)} replicas"
         return None
 
 

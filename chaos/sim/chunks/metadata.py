@@ -1,8 +1,8 @@
 """The replicated metadata as its clients see it: the real state machine and queries over rows in memory.
 
-Raft itself is simulated elsewhere (`chaos.sim.cluster`). Here commands and reads take effect one after the other, after
-a delay, and while there are faults some end with an unknown outcome: the command was applied, will be applied later, or
-never.
+Raft itself is simulated in `chaos.sim.cluster`. Here, commands and reads take effect one at a time, after a delay.
+While faults are injected, some commands fail with an unknown outcome: the command was applied, will be applied later,
+or will never be applied.
 """
 
 import math
@@ -36,7 +36,8 @@ _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(Q
 
 
 class WatchedRows(MemoryRows):
-    """Rows that note which chunks and disks were changed. They have no set hash, since nothing compares it."""
+    """In-memory rows that record which chunk rows and disk rows have changed. They skip the checksum over all rows (the
+    set hash), because nothing compares it."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,7 +49,10 @@ class WatchedRows(MemoryRows):
 
 
 class State:
-    """The metadata. `on_change` gets the keys of the changed rows of chunks and disks, and the command."""
+    """The simulated metadata: the real state machine over in-memory rows.
+
+    `on_change` is called with the keys of the changed chunk rows and disk rows, and with the command that changed them.
+    """
 
     def __init__(
         self,
@@ -74,18 +78,18 @@ class State:
         return _decode_result.decode(encoded[0])
 
     def revision(self) -> int:
-        """The newest revision."""
+        """Return the newest revision of the metadata."""
         return self._machine.revision()
 
     def answer(self, query: AnyQuery) -> QueryResult:
-        """The response to a query."""
+        """Run a query, and return its result."""
         return _decode_answer.decode(
             run_query(self.rows, _encode(QueryRequest(DEFAULT_SPACE, query)), ROWS_MAX).encoded
         )
 
 
 class MetadataClient:
-    """The client of one process: `metaraft.protocol.client.TimedMetadata`."""
+    """The simulated metadata client of one process. It implements `metaraft.protocol.client.TimedMetadata`."""
 
     def __init__(self, world: World, process: Process, state: State) -> None:
         self._world = world
@@ -94,7 +98,7 @@ class MetadataClient:
 
     @property
     def state_time_ms(self) -> int:
-        """State time."""
+        """The current time of the metadata state machine, in milliseconds since the Unix epoch."""
         return self._world.now_ms
 
     async def commit[R](
@@ -110,7 +114,7 @@ class MetadataClient:
         access_subjects: Subjects = (EVERY_SUBJECT,),
         origin: Origin | None = None,
     ) -> R:
-        """Apply a command once per key."""
+        """Apply a command after a simulated delay, at most once per idempotency key, and return its result."""
         world, state = self._world, self._state
         known = cast(AnyCommand, command)
         not_after_ms = world.now_ms + int(1000 * (deadline - trio.current_time())) + 1000
@@ -151,7 +155,7 @@ class MetadataClient:
         return cast(R, result)
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A:
-        """Answer a query with all that was applied before the call."""
+        """Run a query after a simulated delay. The result reflects every command that was applied before the call."""
         await self._wait(self._arrival(), deadline)
         answer = self._state.answer(cast(AnyQuery, query))
         if self._world.disturbed(0.05):
@@ -162,7 +166,7 @@ class MetadataClient:
         return cast(A, answer)
 
     def _arrival(self) -> float:
-        """When a message that is sent now reaches a leader."""
+        """Return the time at which a message that is sent now reaches the leader."""
         return max(trio.current_time() + self._world.delay(), self._process.paused_until, self._state.available_from)
 
     async def _wait(self, arrives: float, deadline: float) -> None:

@@ -1,4 +1,4 @@
-"""The operator, who changes nodes and buckets while the cluster runs, with the product's commands."""
+"""A simulated operator who changes disks and buckets with the product's admin commands while the cluster runs."""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -26,7 +26,7 @@ from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
 
 ACTIVE_MIN = 4
-"""Disks that take chunks, at least: one more than a bucket has copies."""
+"""The minimum number of disks that accept new chunks. It is one more than the number of copies of a bucket."""
 
 NODES_MAX = 8
 
@@ -37,7 +37,7 @@ MISTAKE_S = 60.0
 
 
 class Operator:
-    """Runs the commands one after the other; what fails is tried again."""
+    """A simulated operator who runs admin commands one at a time, and retries the commands that fail."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -46,19 +46,21 @@ class Operator:
         self._admin = Admin(cluster.world.config, *cluster.connect(Process(cluster.world, "operator")))
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep the operator's connections until cancelled. Started when all disks are registered, and the buckets
-        exist."""
+        """Keep the operator's connections open until cancelled.
+
+        The task reports that it has started once all disks are registered and the buckets exist.
+        """
         async with trio.open_nursery() as nursery:
             await nursery.start(self._admin.nodes.run)
             await self._admin.nodes.wait_registered()
             for name, copies in BUCKETS.items():
                 await self._admin.meta.commit(CreateBucket(name, "root", self._coding or Replicated(copies)))
-                # The quota is never reached; the checker verifies its count.
+                # The quota is never reached. It is set so that the checker can verify the usage that the quota tracks.
                 await self._admin.meta.commit(SetQuota("bucket", name, 1 << 60))
             task_status.started()
 
     async def change_nodes(self) -> None:
-        """Change something now and then, while there are faults."""
+        """Add, remove, replace or reconfigure a disk at random intervals, for as long as faults are injected."""
         changes: list[Callable[[], Awaitable[None]]] = [
             self._add_node,
             self._remove_node,
@@ -73,12 +75,12 @@ class Operator:
             with suppress(TrilithError):
                 await change()
                 self._world.counts[f"operator: {change.__name__.strip('_').replace('_', ' ')}"] += 1
-        if self._world.chance(0.3):  # last, because it stops all writes
+        if self._world.chance(0.3):  # done last, because draining so many disks stops all writes
             await self._insist(self._drain_too_much)
             self._world.counts["operator: drain too much"] += 1
 
     async def change_copies(self) -> None:
-        """Change the number of copies of a bucket now and then, while there are faults."""
+        """Change a bucket's number of copies at random intervals, for as long as faults are injected."""
         while self._world.is_faulty and self._coding is None:
             await trio.sleep(12 * self._world.random.random())
             with suppress(TrilithError):
@@ -104,7 +106,7 @@ class Operator:
         disk, disks = await self._dispensable(ACTIVE_MIN), (await self._admin.space()).disks
         if disk is None or await loses_coding(self._admin, disks, replace(disk, state="removed")):
             return
-        if await loses_coding(self._admin, disks, replace(disk, weight=0)):  # its zone still counts during the drain
+        if await loses_coding(self._admin, disks, replace(disk, weight=0)):  # a draining disk still counts for its zone
             return
         plan = await plan_drain(self._admin, disk.node)
         await self._insist(lambda: apply_change(self._admin, plan, force=True))  # simulated disks report no free bytes
@@ -115,8 +117,8 @@ class Operator:
 
     async def _remove(self, name: str) -> None:
         plan = await plan_removal(self._admin, name)
-        if plan.report.chunks:  # without its daemon it could be removed, but not be thrown away
-            raise Refused("NotDrained", f"{name} has {plan.report.chunks} chunks")
+        if plan.report.chunks:  # the simulator destroys a removed disk, so it must be empty first
+            raise Refused("NotDrained", f"{name} still stores {plan.report.chunks} chunks")
         await apply_removal(self._admin, plan)
 
     async def _change_weight(self) -> None:
@@ -143,7 +145,8 @@ class Operator:
             await self._insist(partial(self._admin.meta.commit, ChangeDisk(disk_id, state="active")))
 
     async def _dispensable(self, others_min: int) -> Disk | None:
-        """A random disk that takes chunks, if enough other disks do so, and in more than one zone."""
+        """Pick a random disk that accepts chunks. Return None unless at least `others_min` other disks, in more than
+        one zone, accept chunks too."""
         active = [disk for disk in disks_in_use(await self._admin.space()) if disk.state == "active" and disk.weight]
         disk = active.pop(self._world.random.randrange(len(active)))
         return disk if len(active) >= others_min and len({other.zone for other in active}) > 1 else None
@@ -154,7 +157,7 @@ class Operator:
         await self._admin.meta.commit(SetScheme(name, Replicated(2 if bucket.scheme == Replicated(3) else 3)))
 
     async def _replace_disk(self) -> None:
-        """A disk fails for good, and an empty one takes its place."""
+        """Destroy a random disk, and replace it with an empty one."""
         disks = [disk for disk in disks_in_use(await self._admin.space()) if disk.state == "active"]
         daemon = self._cluster.daemons[self._world.random.choice(disks).node]
         if not self._cluster.damage.lose_all(daemon.disk):

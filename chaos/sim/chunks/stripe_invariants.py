@@ -1,9 +1,10 @@
-"""Invariants of stripes, in addition to those of `chaos.sim.chunks.invariants`. They do not use the product's rules.
+"""Invariants of erasure-coded stripes, in addition to `chaos.sim.chunks.invariants`. The checks are independent of the
+product's code.
 
-* Each referenced stripe has k good fragments.
-* It survives the loss of any zone when a client's command references it, and after a fragment has lost a holder that is
-  still in use. With fewer than three zones, it survives the loss of any disk.
-* A fragment does not lose its last good holder.
+* Each referenced stripe has k intact fragments.
+* A stripe survives the loss of any zone when a client's command references it, and after a fragment has lost a holder
+  that is still in use. With fewer than three zones, a stripe survives the loss of any disk.
+* A fragment does not lose its last intact holder.
 """
 
 from collections.abc import Iterable
@@ -20,7 +21,8 @@ from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, scheme_bytes
 
 
 class StripeChecker(InvariantChecker):
-    """The checker of a cluster whose buckets all have one coded scheme. So all chunk rows are those of fragments."""
+    """The invariant checker for a cluster whose buckets all use the same erasure coding scheme, so that every chunk row
+    describes a fragment."""
 
     def __init__(self, world: World, stripes: Stripes) -> None:
         super().__init__(world)
@@ -33,7 +35,10 @@ class StripeChecker(InvariantChecker):
 
     @override
     def is_needed(self, disk_id: bytes, chunk_id: bytes) -> bool:
-        """All fragments on the disk count as lost, because the whole disk may be destroyed."""
+        """Return whether the product relies on this fragment.
+
+        The check treats all fragments on the disk as lost, because the entire disk may be destroyed.
+        """
         rows = self._rows(self._stripes.stripe_of[chunk_id])
         others = self.registered.keys() - {disk_id}
         left = sum(not others.isdisjoint({*row.holders}.intersection(self.good_on(name))) for name, row in rows.items())
@@ -45,14 +50,17 @@ class StripeChecker(InvariantChecker):
     @override
     def _check_durable(self, chunk_id: bytes, chunk: Chunk) -> None:
         if not self.good_on(chunk_id) and not self.is_readable(chunk.stripe):
-            self._world.fail("durability", f"too few good fragments of {chunk.stripe.hex()[:8]} are left")
+            self._world.fail("durability", f"too few intact fragments of stripe {chunk.stripe.hex()[:8]} are left")
 
     @override
     def _check_dropped(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
         good = self.registered.keys() & self.good_on(chunk_id)
         if self.registered.keys() & {*before.holders}.difference(after.holders):
             if not good.isdisjoint(before.holders) and good.isdisjoint(after.holders):
-                self._world.fail("holders", f"fragment {chunk_id.hex()[:8]} lost its last good holder: {before}")
+                self._world.fail(
+                    "holders",
+                    f"fragment {chunk_id.hex()[:8]} was dropped from the last disk that stored it intact: {before}",
+                )
             self._check_zones(chunk_id, after, "left")
 
     @override
@@ -62,19 +70,27 @@ class StripeChecker(InvariantChecker):
         held = [{zone_of[one] for one in row.holders if one in zone_of} for row in self._rows(chunk.stripe).values()]
         for zone in sorted({*zone_of.values()}):
             if sum(bool(zones - {zone}) for zones in held) < self._stripes.scheme.k:
-                self._world.fail("zones", f"{chunk.stripe.hex()[:8]} was {how} so that it needs {zone}: {held}")
+                self._world.fail(
+                    "zones",
+                    f"stripe {chunk.stripe.hex()[:8]} was {how} in a layout that would not survive the loss of "
+                    f"{zone}: {held}",
+                )
 
     @override
     def _stored_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
         stripes = {key[-CHUNK_ID_BYTES:]: decode_stripe(row) for key, row in rows.items() if key[0] == Kind.STRIPE}
         referenced = {(self._scheme, name): 1 for one in stripes.values() if one.count for name in one.fragments}
         if super()._stored_counts(rows) != referenced:
-            self._world.fail("reference counts", "the referenced fragments are not those of the referenced stripes")
+            self._world.fail(
+                "reference counts",
+                "the set of referenced fragments does not match the fragments of the referenced stripes",
+            )
         return {(self._scheme, chunk_id): stripe.count for chunk_id, stripe in stripes.items() if stripe.count}
 
     @override
     def _homes(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
-        """A fragment belongs on any disk of its stripe's home that no earlier fragment has."""
+        """Return the disk on which a fragment belongs: any placement disk of its stripe that no earlier fragment
+        uses."""
         stripe_id = self._stripes.stripe_of[chunk_id]
         active = [disk for disk in self.registered.values() if disk.state == "active"]
         free = [disk.disk_id for disk in place(stripe_id, active)[: self._stripes.scheme.disks]]
@@ -83,4 +99,4 @@ class StripeChecker(InvariantChecker):
             if name == chunk_id:
                 return [own]
             free.remove(own)
-        raise AssertionError("the fragment has a row")
+        raise AssertionError("the fragment has no chunk row")

@@ -1,6 +1,7 @@
-"""Uploads through the product's data path, without the digests of their bodies.
+"""Simulated uploads that use the product's data path, but do not compute digests of their bodies.
 
-Replication, renewal and commit are the product's. An upload may be slow, be abandoned, or be cancelled at any step.
+The product's own code replicates, renews and commits the chunks. An upload may be slow, be abandoned, or be cancelled
+at any step.
 """
 
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -33,7 +34,7 @@ _EXPECTED = ExpectedDigests(algorithms=())
 
 
 class Uploader:
-    """The data path of one API process; `run` must be running."""
+    """Uploads chunks through the data path of one API process. `run` must be running during uploads."""
 
     def __init__(self, world: World, nodes: Nodes, meta: Metadata, damage: Damage) -> None:
         self._world = world
@@ -47,9 +48,9 @@ class Uploader:
         self._shared: Resources | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run what outlasts an upload, until cancelled."""
+        """Run the background tasks that continue after an upload has returned, until cancelled."""
         async with trio.open_nursery() as nursery:
-            threads = trio.CapacityLimiter(1)  # for digests, so never used
+            threads = trio.CapacityLimiter(1)  # unused, because no digests are computed
             reports = self._late_acks, self._short
             self._shared = Resources(
                 self._nodes, self._buffers, self._world.config, threads, threads, nursery, *reports, self._stragglers
@@ -61,7 +62,10 @@ class Uploader:
     async def upload[R](
         self, chunk_ids: Sequence[bytes], scheme: Scheme, build: Callable[[Stored], Command[R]]
     ) -> R | None:
-        """Store chunks, and commit the command that references them. None: the client has gone before the commit."""
+        """Store chunks, commit the command that references them, and return its result.
+
+        Return None if the simulated client disconnects before the commit.
+        """
         world = self._world
         with self._damage.uploading(chunk_ids):
             async with self._stored(chunk_ids, scheme) as stored:
@@ -72,15 +76,15 @@ class Uploader:
 
     @asynccontextmanager
     async def _stored(self, chunk_ids: Sequence[bytes], scheme: Scheme) -> AsyncIterator[Stored]:
-        """As `api.core.data.writer.Writer.store`."""
-        assert self._shared is not None, "the uploader runs"
+        """Store chunks and keep them pending during the context, like `api.core.data.writer.Writer.store`."""
+        assert self._shared is not None, "Uploader.run must be started before an upload"
         pending = PendingChunks(self._shared, scheme, space=1, trace_id="")
         renewal = trio.CancelScope()
         stored: Stored | None = None
         try:
             await pending.check_disks()
             slow = self._world.disturbed(0.02)
-            if slow and self._world.chance(0.5):  # the others end before their first renewal, or their process stalls
+            if slow and self._world.chance(0.5):  # other uploads finish before their first renewal, or act as stalled
                 self._shared.nursery.start_soon(self._renew, pending, renewal)
             await self._store(pending, chunk_ids, slow=slow)
             refs = tuple(ChunkRef(chunk_id, 0, CHUNK_BYTES, CHUNK_BYTES) for chunk_id in chunk_ids)

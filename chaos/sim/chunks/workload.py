@@ -23,21 +23,21 @@ type Upload = tuple[str, str, bytes]
 """Bucket, key and id of a multipart upload."""
 
 UPLOADS_MAX = 20
-"""Multipart uploads that a process knows of; the others are abandoned."""
+"""The number of multipart uploads that a process keeps track of. It abandons older uploads."""
 
 KEYS = 100
-"""Keys in each bucket."""
+"""The number of distinct keys in each bucket."""
 
 ARCHIVE, ARCHIVE_SHARE, ARCHIVE_FILLED = "archive", 0.02, 200
-"""A bucket whose objects live for long, its share of the operations, and how many operations fill it at first, together
-with the other buckets."""
+"""The name of the bucket with long-lived objects, its share of the operations, and the number of initial operations (on
+all buckets) during which it is filled faster."""
 
 PAUSE_S = 0.15
 """Mean time between two operations of a client."""
 
 
 class Workload:
-    """The clients of one process. `buckets` are the names of the other buckets."""
+    """The simulated clients of one API process. `buckets` has the names of all buckets except the archive."""
 
     def __init__(
         self, world: World, meta: MetaCalls, uploader: Uploader, checker: InvariantChecker, buckets: Sequence[str]
@@ -63,7 +63,7 @@ class Workload:
         self._operations = [operation for operation, weight in weights.items() for _ in range(weight)]
 
     async def run_client(self) -> None:
-        """Do one operation after the other, while the world has some left."""
+        """Run one random operation after another, until the simulation has no operations left."""
         world, random = self._world, self._world.random
         while True:
             await self._world.clock.sleep(2 * PAUSE_S * random.random())
@@ -78,12 +78,12 @@ class Workload:
                 try:
                     await operation(bucket, key)
                 except TrilithError as error:
-                    world.counts[f"operations that ended with {error.code}"] += 1
+                    world.counts[f"operations that failed with {error.code}"] += 1
                 else:
                     world.counts["completed operations"] += 1
 
     async def _bucket(self, name: str) -> Bucket:
-        """A bucket; its number of copies may have changed since it was read."""
+        """Return a bucket's settings, usually from a cache, so that its number of copies may be out of date."""
         if name not in self._buckets or self._world.chance(0.1):
             self._buckets[name] = (await self._meta.read(GetBucket(name))).bucket
         return self._buckets[name]
@@ -119,7 +119,7 @@ class Workload:
         await self._meta.commit(CopyObject(*source, name, key))
 
     async def _read(self, name: str, key: str) -> None:
-        """Read an object: its chunks stay readable, whatever happens to it meanwhile."""
+        """Read an object, and check that its chunks stay readable even if it is overwritten or deleted meanwhile."""
         found = await self._meta.read(GetObject(name, key))
         began = trio.current_time()
         chunk_ids = [*found.holders, *(stripe.chunk_id for stripe in found.stripes)]
@@ -128,7 +128,10 @@ class Workload:
             await self._world.clock.sleep(pause_s * self._world.random.random())
             if not self._checker.is_readable(chunk_id):
                 after = trio.current_time() - began
-                self._world.fail("readability", f"{chunk_id.hex()[:8]} is gone {after:.1f} s after a read began")
+                self._world.fail(
+                    "readability",
+                    f"chunk {chunk_id.hex()[:8]} became unreadable {after:.1f} s after a read of its object began",
+                )
 
     # ---- multipart uploads
 

@@ -1,7 +1,8 @@
-"""What all parts of a simulation share: random source, transcript, configuration, and messages that arrive late.
+"""The state that all parts of a chunk simulation share: random source, transcript, configuration, and delayed messages.
 
 Trio's clock is virtual: it jumps to the next deadline as soon as no task can run. The product's timings are shortened
-in proportion, so that a few virtual minutes have many rounds of garbage collection. No guarantee rests on them.
+in proportion, so that a few virtual minutes cover many rounds of garbage collection. No guarantee depends on the
+timings.
 """
 
 import math
@@ -31,13 +32,13 @@ TIMINGS = Timings(
     absent_after_s=15.0,
     memory_wait_s=1.0,
 )
-"""About a hundredth of the defaults, where these are minutes or longer."""
+"""The timings of the simulated cluster. Defaults of minutes or more are shortened to about a hundredth."""
 
 LIMITS = Limits(transfer_memory_bytes_max=16 * MIB, repair_bytes_per_s=MIB)
 
 
 def node_config(number: int, disk_id: bytes, zone: str) -> ChunkdConfig:
-    """The configuration of a chunk daemon."""
+    """Return the configuration of a simulated chunk daemon."""
     name = f"node{number}"
     return ChunkdConfig(
         name=name, disk_id=disk_id.hex(), listen=f"tcp:127.0.0.1:{20_000 + number}", directory=name, zone=zone
@@ -45,7 +46,11 @@ def node_config(number: int, disk_id: bytes, zone: str) -> ChunkdConfig:
 
 
 class World:
-    """`is_faulty`: messages are lost, delayed and repeated. `stripes` is set if the buckets are coded."""
+    """The state that all parts of a chunk simulation share.
+
+    While `is_faulty` is set, messages are lost, delayed and duplicated. `stripes` is set if the buckets use erasure
+    coding.
+    """
 
     def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock, stripes: Stripes | None = None) -> None:
         self.seed = seed
@@ -56,25 +61,26 @@ class World:
         self.counts: Counter[str] = Counter()
         self.config = Config(format=1, cluster_id="simulated", timings=TIMINGS, limits=LIMITS)
         self.operations = 0
-        """Operations that clients have yet to begin."""
+        """The number of operations that clients have yet to start."""
         self.is_faulty = False
         self.late = 0
-        """Messages on their way whose senders no longer wait."""
+        """The number of messages in flight whose senders have stopped waiting for a response."""
         self.broken = ""
-        """The first violation of an invariant, which ends the run."""
+        """The description of the first invariant violation, which stops the run. Empty if there was none."""
         self._nursery: trio.Nursery
 
     def start(self, nursery: trio.Nursery) -> None:
-        """Run late messages in this nursery; the first violation cancels it."""
+        """Set the nursery that delivers delayed messages. The first invariant violation cancels this nursery."""
         self._nursery = nursery
 
     @property
     def now_ms(self) -> int:
-        """State time."""
+        """The virtual time in milliseconds since the Unix epoch, which is also the time of the metadata state
+        machine."""
         return EPOCH_MS + int(trio.current_time() * 1000)
 
     def take_operation(self) -> bool:
-        """Begin one more operation, if one is left."""
+        """Count one more client operation as started. Return False if the run has no operations left."""
         if not self.operations:
             return False
         self.operations -= 1
@@ -82,15 +88,16 @@ class World:
         return True
 
     def chance(self, probability: float) -> bool:
-        """True with this probability."""
+        """Return True with the given probability."""
         return self.random.random() < probability
 
     def disturbed(self, probability: float) -> bool:
-        """True with this probability while there are faults."""
+        """Return True with the given probability while faults are injected, and False at other times."""
         return self.is_faulty and self.random.random() < probability
 
     def delay(self) -> float:
-        """How long a message takes: some milliseconds, and rarely up to half a horizon."""
+        """Return a random message delay in seconds: usually a few milliseconds, and rarely up to half of
+        `horizon_s`."""
         draw = self.random.random()
         if self.is_faulty and draw < 0.01:
             return self.random.random() * (TIMINGS.horizon_s / 2 if draw < 0.001 else 1.0)
@@ -108,7 +115,10 @@ class World:
             message()
 
     def fail(self, invariant: str, what: str) -> None:
-        """An invariant was violated. This is no exception, because the product handles some."""
+        """Record an invariant violation, and stop the run.
+
+        It does not raise an exception, because the product's code might catch it.
+        """
         if not self.broken:
             self.broken = f"{invariant}: {what}"
             self.trace("!!", "{}", self.broken)
@@ -120,12 +130,13 @@ class World:
 
 
 class Process:
-    """One API process or steward, as its peers see it. While it is paused, its messages wait."""
+    """A simulated API process or steward, which can be paused, disconnected and killed. While it is paused, its
+    messages are delayed."""
 
     def __init__(self, world: World, name: str) -> None:
         self.name = name
         self.paused_until = -math.inf
-        self._cut_off: dict[str, float] = {}  # daemons that it cannot reach, and until when
+        self._cut_off: dict[str, float] = {}  # for each disconnected daemon, the time at which it is reachable again
         self._cuts: Counter[str] = Counter()
         self._world = world
         self._scope = trio.CancelScope()
@@ -136,26 +147,26 @@ class Process:
         self._cuts[daemon] += 1
 
     def reaches(self, daemon: str) -> bool:
-        """Whether it can connect to a daemon."""
+        """Return whether the process can currently connect to the daemon."""
         return self._cut_off.get(daemon, -math.inf) <= trio.current_time()
 
     def cuts(self, daemon: str) -> int:
-        """How often that connection was cut."""
+        """Return how often the connection to the daemon has been cut."""
         return self._cuts[daemon]
 
     async def run(self, main: Callable[["Process"], Awaitable[None]]) -> None:
-        """Run the program, and start it again each time that it was killed, until cancelled."""
+        """Run `main`, and restart it each time that the process is killed, until cancelled."""
         while True:
             with trio.CancelScope() as self._scope:
                 await main(self)
-            self._world.trace(self.name, "has ended")
+            self._world.trace(self.name, "process exited")
             await self._world.clock.sleep(5 * self._world.random.random())
 
     async def resumed(self) -> None:
-        """Wait until the process is not paused: it has received a response, and acts on it later."""
+        """Wait until the process is not paused, so that a paused process handles a response late."""
         if self.paused_until > trio.current_time():
             await self._world.clock.sleep_until(self.paused_until)
 
     def kill(self) -> None:
-        """End the process, whatever it waits for."""
+        """Kill the process by cancelling whatever it is waiting for."""
         self._scope.cancel()

@@ -22,7 +22,7 @@ _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(Q
 
 
 class Client:
-    """Calls the members in a loop until it is stopped."""
+    """A simulated metadata client that sends requests to the members in a loop until it is stopped."""
 
     def __init__(self, cluster: Environment, number: int, workload: Workload) -> None:
         self.cluster = cluster
@@ -45,11 +45,13 @@ class Client:
         self._last_sent = 0
         self._must_see = 0
         self._doubtful: set[bytes] = set()
-        """Keys of commands that an earlier call may have executed."""
+        """The idempotency keys of the commands whose outcome is unknown, because an earlier call may have executed
+        them."""
 
     @property
     def pid(self) -> int:
-        """Clients do not die; a paused one accepts no connection."""
+        """The simulated process id: always 1, because clients never crash, or 0 while the client is paused and accepts
+        no connection."""
         return 0 if self.paused else 1
 
     @property
@@ -59,7 +61,7 @@ class Client:
 
     @property
     def command(self) -> AnyCommand | None:
-        """The command of the present or last call."""
+        """The command of the current or most recent call, or None if that call is not a command."""
         return None if self._request is None else self._request.command
 
     def begin(self) -> None:
@@ -68,15 +70,15 @@ class Client:
             self.start(self._workload.next())
 
     def start_last(self) -> None:
-        """Start a last call, which must be acknowledged."""
+        """Start the final call of the run, which the cluster must acknowledge."""
         self.start(self._workload.touch())
 
     def resume(self) -> None:
-        """End a pause."""
+        """Resume the client after a pause."""
         self.paused = False
 
     def start(self, request: Request) -> None:
-        """Start this call."""
+        """Start a call for the given request."""
         self._request = request
         deadline = self.world.now + request.seconds
         self.calls += 1
@@ -85,12 +87,12 @@ class Client:
             self._call = Read(self._members, request.query, deadline=deadline)
             self.world.trace(self.name, "reads {}", request.query)
         else:
-            assert request.command is not None, "a request is a command or a query"
+            assert request.command is not None, "the request has neither a command nor a query"
             self._call = Commit(self._members, request.command, key=request.key, deadline=deadline)
             self.world.trace(self.name, "sends {} with key {}", request.command, request.key.hex())
         self._go(self.calls)
 
-    # ---- one call (metaraft.protocol.client)
+    # ---- the steps of one call, as in metaraft.protocol.client
 
     def _go(self, call_number: int) -> None:
         if call_number != self.calls or self._call is None:
@@ -140,7 +142,7 @@ class Client:
             return
         method, self._sent = self._sent[2], None
         call, checker = self._call, self.cluster.checker
-        assert call is not None, "a response belongs to a call"
+        assert call is not None, "a response arrived while no call is in progress"
         assert self._request is not None
         try:
             if isinstance(call, Read):
@@ -154,7 +156,7 @@ class Client:
                 checker.acknowledged(self._request.key, bytes(decode_commit_response(body).result))
                 self._done(result)
                 return
-        except TrilithError as error:  # the state machine refused the request, or does not know its outcome any more
+        except TrilithError as error:  # the state machine refused the request, or has forgotten its result
             if isinstance(call, Commit) and not isinstance(error, OutcomeUnknown):
                 checker.acknowledged(self._request.key, bytes(decode_commit_response(body).result))
             self._done(error, by_state_machine=True)
@@ -163,7 +165,7 @@ class Client:
 
     def _failed(self, error: TrilithError) -> None:
         self._sent = None
-        assert self._call is not None, "a sent request belongs to a call"
+        assert self._call is not None, "a request failed while no call is in progress"
         try:
             self._call.failed(error)
         except TrilithError as final:
@@ -175,13 +177,13 @@ class Client:
         request, self._call = self._request, None
         assert request is not None
         if isinstance(outcome, TrilithError):
-            self.world.trace(self.name, "gets {}: {}", outcome.code, outcome.message)
+            self.world.trace(self.name, "receives error {}: {}", outcome.code, outcome.message)
             if isinstance(outcome, OutcomeUnknown):
                 self._doubtful.add(request.key)
             elif request.command is not None and not by_state_machine and request.key not in self._doubtful:
                 self.cluster.checker.denied(request.key)
         else:
-            self.world.trace(self.name, "gets {}", outcome)
+            self.world.trace(self.name, "receives {}", outcome)
         again = self._workload.finished(request, outcome)
         if again is not None and not self.stopping:
             self.world.at(self.world.random_delay(0.05), self._again, again)

@@ -12,17 +12,18 @@ from chaos.sim.cluster.world import World
 from chaos.sim.oracle.invariants import Violation
 
 DIRECT_READERS = 2
-"""One may read while the other is paused."""
+"""The number of readers that read a member's database directly. With two, one can read while the other is paused."""
 
 LEADER_S = 5.0
-"""Time limit, once healed, for one leader that all members follow."""
+"""After all faults have stopped, the time within which all members must follow one leader."""
 
 EQUAL_S = 60.0
-"""Time limit, once healed, for equal logs and databases on all members."""
+"""After all faults have stopped, the time within which all members must have equal logs and databases."""
 
 
 class Cluster(Environment):
-    """The members and clients in their environment. `chaos.sim.faults.schedule` injects the faults."""
+    """A simulated Raft cluster of metadata members, with its clients. `chaos.sim.faults.schedule` injects the
+    faults."""
 
     members: dict[int, Member[Process]]
 
@@ -45,11 +46,11 @@ class Cluster(Environment):
         RemoteReader(self, DIRECT_READERS + 2, lambda: self.clients).begin()
         ListingReader(self, DIRECT_READERS + 2 + 1, lambda: self.clients).begin()
 
-    # ---- the end: faults are over
+    # ---- recovery after the faults have stopped
 
     def heal(self) -> None:
-        """End all faults."""
-        self.world.trace("--", "all faults end")
+        """Undo all network, disk and process faults, and start the members that are down."""
+        self.world.trace("--", "all faults are stopped")
         self.short_of_space.clear()
         self.network.repair()
         for member in self.members.values():
@@ -62,41 +63,44 @@ class Cluster(Environment):
             client.paused = False
 
     def running(self) -> list[Process]:
-        """The processes of all members that have one."""
+        """Return the processes of all running members."""
         return [member.process for member in self.members.values() if member.process is not None]
 
     def _running_members(self) -> list[Process] | None:
-        """The processes of the slots in the committed membership; None unless all of them run."""
+        """Return the processes of the members in the committed membership, or None if any of them is down."""
         slots = self.checker.membership.assignments
         running = [process for process in self.running() if process.slot in slots]
         return running if len(running) == len(slots) else None
 
     def leading(self) -> int | None:
-        """The slot of the leader with the newest term, if there is one."""
+        """Return the slot of the leader with the newest term, or None if no member is a leader."""
         leaders = [(process.logic.status.term, process.slot) for process in self.running() if process.logic.leads]
         return max(leaders)[1] if leaders else None
 
     def leader(self) -> int | None:
-        """The slot of the leader that all members follow in the same term, if there is one."""
+        """Return the slot of the leader that all members follow in the same term, or None if they do not agree on
+        one."""
         views = {(each.logic.status.leader, each.logic.status.term) for each in self._running_members() or ()}
         return views.pop()[0] if len(views) == 1 else None
 
     def difference(self) -> str | None:
-        """How members differ from each other or from what was committed, or None."""
+        """Describe how the members differ from each other or from the committed log. Return None if they all agree."""
         running = self._running_members()
         if running is None:
-            return f"only {len(self.running())} members run"
+            return f"only {len(self.running())} members are running"
         states = {(each.journal.last_index, each.database.applied, each.database.set_hash) for each in running}
         if len(states) > 1:
-            return f"last index, applied index and set hash are {sorted(states)}"
+            return f"the members have different (last index, applied index, checksum of all rows): {sorted(states)}"
         last_index, applied, _ = states.pop()
         committed = len(self.checker.committed)
         if not last_index == applied == committed:
-            return f"the log ends at {last_index}, applied are {applied} entries, committed {committed}"
+            return (
+                f"the log ends at index {last_index}, but {applied} entries are applied and {committed} are committed"
+            )
         return None
 
     def wait(self, seconds: float, done: Callable[[], bool]) -> bool:
-        """Run the world until a condition holds; False: it did not in this time."""
+        """Run the simulation until `done` returns True. Return False if that does not happen within `seconds`."""
         end = self.world.now + seconds
         while not done():
             if self.world.now >= end:
@@ -105,8 +109,11 @@ class Cluster(Environment):
         return True
 
     def _acknowledges_more_than(self, count: int) -> bool:
-        """Have a client send commands until one is acknowledged. The outcome of the first may be unknown to it: its
-        state time may be behind, which the first response corrects."""
+        """Return whether more than `count` commands were acknowledged. If not, make a client send another command.
+
+        The client's first command may fail with an unknown outcome, because the client's idea of the state machine's
+        time may be behind. The first response corrects that time.
+        """
         if self.checker.counts["acknowledged commands"] > count:
             return True
         if self.clients[0].idle:
@@ -114,18 +121,22 @@ class Cluster(Environment):
         return False
 
     def heal_and_check(self) -> None:
-        """End all faults. Raises Violation unless the cluster recovers completely in time."""
+        """Stop all faults, and check that the cluster recovers completely in time. Raises Violation if it does not."""
         self.heal()
         if not self.wait(LEADER_S, lambda: self.leader() is not None):
             statuses = [process.logic.status for process in self.running()]
-            raise Violation("liveness", f"{LEADER_S} s after the last fault there is not one leader: {statuses}")
+            raise Violation(
+                "liveness", f"the members do not agree on a leader {LEADER_S} s after the last fault: {statuses}"
+            )
         begin = self.world.now
         for client in self.clients:
             client.stopping = True
         if not self.wait(EQUAL_S, lambda: all(client.idle for client in self.clients)):
-            raise Violation("liveness", f"{EQUAL_S} s after the last fault some calls have no response")
+            raise Violation("liveness", f"some client calls still have no response {EQUAL_S} s after the last fault")
         before = self.checker.counts["acknowledged commands"]
         if not self.wait(LEADER_S, lambda: self._acknowledges_more_than(before)):
             raise Violation("liveness", f"no new command was acknowledged within {LEADER_S} s")
         if not self.wait(EQUAL_S - (self.world.now - begin), lambda: self.difference() is None):
-            raise Violation("liveness", f"{EQUAL_S} s after the last fault members differ: {self.difference()}")
+            raise Violation(
+                "liveness", f"the members still differ {EQUAL_S} s after the last fault: {self.difference()}"
+            )

@@ -1,9 +1,10 @@
 """A member's database in memory: the real state machine over rows whose changes can be undone.
 
-Rules, as `metaraft.storage.database` has them over LMDB:
-* One transaction for the entries of one `execute`, including the applied index. Queries see only what is committed.
-* A process that dies loses the open transaction. A power cut may also undo the last committed ones, as `metasync=False`
-  allows: whole, and in order, but none from before the last `sync`.
+It follows the same rules as `metaraft.storage.database` does over LMDB:
+* The entries of one `execute` call, and the applied index, are written in one transaction. Queries see only committed
+  data.
+* A process that crashes loses the open transaction. A power cut may also undo the last committed transactions, as
+  `metasync=False` allows. They are undone entirely and in order, and never from before the last `sync`.
 """
 
 from collections.abc import Iterator, Sequence
@@ -34,13 +35,14 @@ NAME_BYTES = 8
 _APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
 
 UNSYNCED_MAX = 40
-"""Transactions that a power cut may undo: older ones have long been written."""
+"""The maximum number of transactions that a power cut may undo. Older transactions are assumed to have reached the
+disk."""
 
 type _Changes = list[tuple[bytes, bytes | None, bytes | None]]
 
 
 class Snapshot(NamedTuple):
-    """The database rows as of one entry."""
+    """A Raft snapshot: the database rows as of one log entry."""
 
     info: SnapshotInfo
     rows: MemoryRows
@@ -59,7 +61,7 @@ class Rows(MemoryRows):
 
     @classmethod
     def of(cls, rows: MemoryRows) -> "Rows":
-        """An independent copy of these rows."""
+        """Return an independent copy of `rows`."""
         other = cls()
         other._values, other._keys, other.set_hash = dict(rows._values), list(rows._keys), rows.set_hash
         return other
@@ -73,12 +75,12 @@ class Rows(MemoryRows):
         super().delete(key)
 
     def undo(self, changes: _Changes) -> None:
-        """Undo changes, which must be the last ones."""
+        """Undo changes, which must be the most recent changes to the rows."""
         for key, before, _ in reversed(changes):
             self._set(key, before)
 
     def redo(self, changes: _Changes) -> None:
-        """Make undone changes again."""
+        """Reapply changes that were undone."""
         for key, _, after in changes:
             self._set(key, after)
 
@@ -90,7 +92,8 @@ class Rows(MemoryRows):
 
 
 class Database:
-    """An open database. The rows outlive it; the state machine over them does not."""
+    """The open database of a simulated member. Its rows survive a restart of the process, but its state machine does
+    not."""
 
     def __init__(self, rows: Rows, limits: Limits) -> None:
         self.rows = rows
@@ -104,7 +107,7 @@ class Database:
 
     @classmethod
     def create(cls) -> Rows:
-        """The rows of a new member."""
+        """Return the initial rows of a new member."""
         rows = Rows()
         machine.initialize(rows, LEVEL)
         rows.put(_APPLIED_KEY, (0).to_bytes(8, "big"))
@@ -117,12 +120,15 @@ class Database:
         self.set_hash = self.rows.set_hash
 
     def execute(self, entries: Sequence[Entry], founders: Membership = NO_MEMBERS) -> list[list[bytes]]:
-        """Open a transaction with these entries; returns the results of each. `founders` is the first membership."""
-        assert not self._in_transaction, "one transaction at a time"
+        """Apply log entries in a new transaction, leave it open, and return the results of each entry.
+
+        `founders` is the initial membership of the cluster.
+        """
+        assert not self._in_transaction, "the previous transaction is still open"
         applied = self.applied
         results = []
         for entry in entries:
-            assert entry.index == applied + 1, "entries are applied in order, without a gap"
+            assert entry.index == applied + 1, "log entries must be applied in order, without a gap"
             applied = entry.index
             if entry.data[:1] == CHANGE:
                 self._machine.change_members(entry.index, entry.data, founders)
@@ -134,7 +140,7 @@ class Database:
 
     def commit(self) -> None:
         """Commit the transaction."""
-        assert self._in_transaction, "a transaction is open"
+        assert self._in_transaction, "no transaction is open"
         self._in_transaction = False
         self._unsynced.append(self.rows.changes)
         del self._unsynced[:-UNSYNCED_MAX]
@@ -143,7 +149,7 @@ class Database:
 
     @contextmanager
     def _committed(self) -> Iterator[Rows]:
-        """The rows without the changes of the open transaction."""
+        """Yield the rows with the changes of the open transaction temporarily undone."""
         changes = self.rows.changes
         self.rows.undo(changes)
         try:
@@ -152,22 +158,22 @@ class Database:
             self.rows.redo(changes)
 
     def run_query_nowait(self, ask: bytes) -> Answer:
-        """The answer to a query, from what is committed."""
+        """Run an encoded query on the committed rows, and return its answer."""
         with self._committed() as rows:
             return dispatch.run_query(rows, ask, self._limits.scan_rows_max)
 
     def committed_rows(self) -> MemoryRows:
-        """A copy of the committed rows."""
+        """Return a copy of the committed rows."""
         with self._committed() as rows:
             return rows.copy()
 
     def sync(self) -> int:
-        """Make everything applied durable; returns the applied index."""
+        """Make all applied entries durable, and return the applied index."""
         self._unsynced = []
         return self.applied
 
     def end(self, random: Random, *, power_cut: bool) -> int:
-        """The process has died: leave the rows as the next one finds them. Returns how many transactions a power cut
+        """Undo the transactions that are lost when the process dies. Return how many committed transactions a power cut
         undid."""
         lost = [self.rows.changes]
         if power_cut and self._unsynced:
@@ -180,7 +186,7 @@ class Database:
 
 
 def create_database_file(disk: Disk, name: str) -> None:
-    """Create the database file of a new member, durably."""
+    """Create and sync the database file of a new member. The file contains only `name`."""
     fd = disk.create(DATABASE)
     write_all(disk, fd, bytes.fromhex(name), 0)
     disk.fsync(fd)
@@ -189,7 +195,7 @@ def create_database_file(disk: Disk, name: str) -> None:
 
 
 def database_of(disk: Disk) -> str:
-    """The name that the member's database file holds."""
+    """Return the snapshot name that is stored in the member's simulated database file."""
     fd = disk.open(DATABASE)
     name = disk.read(fd, NAME_BYTES, 0)
     disk.close(fd)

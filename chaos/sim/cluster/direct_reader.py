@@ -1,9 +1,11 @@
-"""Simulated API processes that read a member's database directly, by the real notices and the real rule.
+"""Simulated API processes that read a member's database directly, using the product's own notices and rules.
 
-They take the steps of `metaraft.direct.reader`, and may be paused between any two of them. They get the notices of all
+A notice is the status that a member publishes so that a reader can tell whether its database is current. The readers
+take the steps of `metaraft.direct.reader`, and may be paused between any two steps. They receive the notices of all
 members, whatever happens to the network. Two things are stricter than in the product:
-* Notices count at any age, because no guarantee may depend on a clock.
-* A read must show all that any member had applied when it began, because a backup may have shown that to a client.
+* Notices of any age are accepted, because no guarantee may depend on a clock.
+* A read must show everything that any member had applied when the read began, because a backup may have shown that data
+  to a client.
 """
 
 from collections.abc import Callable
@@ -31,17 +33,20 @@ INTERVAL_S = 0.02
 """Mean time between two reads."""
 
 PAUSED, PAUSE_S = 0.002, 1.5
-"""The chance of a pause between two steps of a read, and its longest duration: longer than an election."""
+"""The probability of a pause between two steps of a read, and the maximum length of the pause, which is longer than an
+election."""
 
 FOLLOWS = 0.01
-"""The chance, before a read, that the reader drops the notices of processes that have ended."""
+"""The probability that the reader, before a read, drops the notices of member processes that have exited."""
 
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
 
 class DirectReader:
-    """Reads what clients have just written, in a loop. It has its own random source and changes nothing, so the rest of
-    a seed's history does not depend on it."""
+    """Repeatedly reads the keys that clients have just written, directly from a member's database.
+
+    The reader has its own random source and changes nothing, so it does not affect the rest of a seed's run.
+    """
 
     def __init__(self, cluster: Environment, number: int, clients: Callable[[], list[Client]]) -> None:
         self._clients = clients
@@ -54,11 +59,11 @@ class DirectReader:
         self._must_see = 0
 
     def begin(self) -> None:
-        """Begin the next read after a while."""
+        """Schedule the next read after a random delay."""
         self._world.at(2 * INTERVAL_S * self._random.random(), self._start)
 
     def has_lost_a_member(self) -> bool:
-        """Whether the connection to one of the processes is closed."""
+        """Return whether one of the member processes whose notices this reader uses has exited."""
         return any(process.member.process is not process for process in self._processes.values())
 
     def _start(self) -> None:
@@ -67,7 +72,8 @@ class DirectReader:
         for slot, member in self._cluster.members.items():
             if member.process is not None:
                 self._processes.setdefault(slot, member.process)
-        # Without holders: a write to another key may add some, and a reader needs only those of the commit.
+        # The query omits the chunk locations: a write to another key may add locations, and a reader needs only the
+        # locations from the object's own commit.
         command = self._random.choice(self._clients()).command
         match self._random.choice(command.operations) if isinstance(command, Transact) else command:
             case RenameObject(bucket, source_key, key):
@@ -93,13 +99,13 @@ class DirectReader:
                 return
         leader = notices.readable_member(found, len(found), self._query.key, -inf)
         if leader is None or self.has_lost_a_member():
-            self._cluster.count("direct reads left to the leader")
+            self._cluster.count("direct reads that fell back to the leader")
             self.begin()
         elif not self._pauses(self._read_database, processes[leader]):
             self._read_database(processes[leader])
 
     def _read_database(self, process: Process) -> None:
-        if not process.lost_power:  # otherwise the reader, which is on the same host, has ended too
+        if not process.lost_power:  # a power cut also stops the reader, which runs on the same host
             self._check(process, self._answer_of(process))
         self.begin()
 
@@ -113,12 +119,12 @@ class DirectReader:
     def _check(self, process: Process, answer: QueryResult) -> None:
         try:
             self._cluster.checker.read(self._sent_query(), answer, self._must_see, counted_as="direct reads")
-        except Violation:  # correct reads are not traced: they would crowd out the other events
+        except Violation:  # only wrong reads are traced: correct ones would crowd out the other events
             self._world.trace(self._name, "reads the database of {} directly", process.member.name)
             raise
 
     def _pauses[T](self, step: Callable[[T], None], argument: T) -> bool:
-        """Perhaps pause, and take the step afterwards."""
+        """With a small probability, schedule `step` to run after a pause and return True. Otherwise return False."""
         if self._random.random() >= PAUSED:
             return False
         self._world.at(PAUSE_S * self._random.random(), step, argument)
@@ -126,7 +132,8 @@ class DirectReader:
 
 
 class HostReader(DirectReader):
-    """A reader that has one member on its host, another one for each read, and asks others for their notices."""
+    """A direct reader with one member on its own host, which it picks again for each read. It requests the notices of
+    members on other hosts."""
 
     _local: Process
 
@@ -138,7 +145,7 @@ class HostReader(DirectReader):
         self._random.shuffle(running)
         self._local, *others = running
         own = notices.decode_notice(self._local.notice)
-        assert own is not None, "no notice is half written here"
+        assert own is not None, "a notice cannot be partly written in the simulation"
         self._ask((own, [], others[: self._random.randint(own.majority - 1, len(self._cluster.members))]))
 
     def _ask(self, state: tuple[Notice, list[Notice | None], list[Process]]) -> None:
@@ -149,7 +156,7 @@ class HostReader(DirectReader):
             if self._pauses(self._ask, state):
                 return
         if notices.readable_member([own, *found], 1, self._query.key, -inf) is None:
-            self._cluster.count("direct reads left to the leader")
+            self._cluster.count("direct reads that fell back to the leader")
             self.begin()
         else:
             self._cluster.count("direct reads confirmed by other hosts")
@@ -157,8 +164,8 @@ class HostReader(DirectReader):
 
 
 class RemoteReader(DirectReader):
-    """A reader without a member on its host. It sends its query to any member, and asks others for their notices. The
-    calls arrive in any order."""
+    """A direct reader without a member on its host. It sends its query to a random member, and requests the notices of
+    other members. The calls arrive in any order."""
 
     _asked: Process
     _found: list[Notice | None]
@@ -183,7 +190,7 @@ class RemoteReader(DirectReader):
             self._cluster.count("direct reads answered by the leader")
             self._check(self._asked, self._answer)
         else:
-            self._cluster.count("direct reads left to the leader")
+            self._cluster.count("direct reads that fell back to the leader")
         self.begin()
 
     def _respond(self, process: Process) -> None:
@@ -195,10 +202,12 @@ class RemoteReader(DirectReader):
 
 
 class ListingReader(DirectReader):
-    """A reader that takes a read index from the notices of some members, and then lists a bucket at any member."""
+    """A direct reader that computes a read index from the notices of some members, and then lists a bucket at a random
+    member."""
 
     def begin(self) -> None:
-        self._world.at(4 * INTERVAL_S, super().begin)  # a listing costs the model more
+        # Less often, because a listing is expensive to check against the model.
+        self._world.at(4 * INTERVAL_S, super().begin)
 
     def _sent_query(self) -> ListObjects:
         return ListObjects(self._query.bucket)

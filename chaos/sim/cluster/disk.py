@@ -1,9 +1,9 @@
-"""A disk in memory that loses unsynced data at a power cut, tears writes, and fails on demand.
+"""An in-memory disk that loses unsynced data in a power cut, tears writes, and fails on demand.
 
-Each file has the content of the page cache and the durable content; the writes between the two are pending. A power cut
-keeps any of the pending writes, in pieces, and any of the pending changes of names. An fdatasync that fails drops the
-pending writes for good while the cache still shows them, as Linux does. Sources: 'Can Applications Recover from fsync
-Failures?' (ATC 2020); 'All File Systems Are Not Created Equal' (OSDI 2014).
+Each file has its content in the page cache, its durable content, and the pending writes between the two. A power cut
+keeps any subset of the pending writes, possibly in part, and any subset of the pending directory changes. A failed
+fdatasync permanently drops the pending writes while the cache still shows them, as Linux does. Sources: 'Can
+Applications Recover from fsync Failures?' (ATC 2020); 'All File Systems Are Not Created Equal' (OSDI 2014).
 """
 
 from collections.abc import Buffer, Callable, Collection, Sequence
@@ -13,7 +13,7 @@ from pathlib import Path
 from cluster.disk import Disk, StrPath
 
 type Keep = Callable[[int], int]
-"""How many bytes of one pending write of this length survive the power cut, from its start."""
+"""A function that, given the length of a pending write, returns how many of its leading bytes survive a power cut."""
 
 
 class _File:
@@ -62,7 +62,7 @@ class _File:
 
 @lru_cache
 def _folder(path: Path) -> Path:
-    """`path.parent`, which costs more than everything else that is done with a path here."""
+    """Return `path.parent` from a cache, because computing it is the most expensive path operation in this module."""
     return path.parent
 
 
@@ -76,8 +76,11 @@ def _apply(content: bytearray, offset: int, data: bytes | None) -> None:
 
 
 class MemoryDisk(Disk):
-    """The disk. `on_call` gets the name of each call that changes something, before it happens, and may raise
-    OSError."""
+    """An in-memory disk that can simulate crashes, power cuts and I/O errors.
+
+    `on_call` is called with the name of each modifying operation before the operation runs, and may raise OSError to
+    make it fail.
+    """
 
     def __init__(self) -> None:
         self.names_cached: dict[Path, _File] = {}
@@ -148,7 +151,7 @@ class MemoryDisk(Disk):
             self._open[fd].change(offset + length, None)
 
     def free(self, directory: Path) -> int:
-        """Always plenty: the disk may still be full a moment later."""
+        """Always report plenty of free space. A later write can still fail with a simulated full disk."""
         return 1 << 40
 
     def truncate(self, fd: int, size: int) -> None:
@@ -188,23 +191,26 @@ class MemoryDisk(Disk):
         return (0x9E3779B97F4A7C15 * self._randoms % 2**64).to_bytes(8, "little")[:length]
 
     def _files(self) -> dict[int, _File]:
-        """All files, by identity: one may have several names."""
+        """Return all files by object id, because one file may have several names."""
         return {id(file): file for file in (*self.names_cached.values(), *self.names_durable.values())}
 
     # ---- crashes
 
     def tear(self, sector_bytes: int) -> None:
-        """Let a power cut keep or lose each sector of a pending write separately."""
+        """Split the pending writes into sectors, so that a power cut keeps or loses each sector separately."""
         for file in self._files().values():
             file.tear(sector_bytes)
 
     def kill(self) -> "MemoryDisk":
-        """The disk after the death of the process alone: the page cache stays. Nothing is open on it."""
+        """Return the disk as it is after a process crash: the page cache is kept, and no file is open."""
         return self.copy()
 
     def power_cut(self, keep: Keep, names_kept: Collection[int] = ()) -> "MemoryDisk":
-        """The disk after a power cut. `keep` decides what survives of each pending write; of the pending changes of
-        names those numbered in `names_kept` survive. Everything on the new disk is durable."""
+        """Return the disk as it is after a power cut. Everything on the returned disk is durable.
+
+        `keep` decides how much of each pending write survives. `names_kept` has the indexes of the pending directory
+        changes that survive.
+        """
         other = MemoryDisk()
         other._randoms = self._randoms
         names = dict(self.names_durable)
@@ -226,13 +232,13 @@ class MemoryDisk(Disk):
         return path in self.names_cached
 
     def flip_bit(self, path: Path, bit: int) -> None:
-        """Corrupt a file: one bit flips, in the durable content and in what is read."""
+        """Corrupt a file by flipping one bit in both its durable and its cached content."""
         file = self.names_cached[path]
         for content in (file.cache, file.durable):
             content[bit // 8] ^= 1 << bit % 8
 
     def copy(self) -> "MemoryDisk":
-        """An independent copy. Nothing is open on it."""
+        """Return an independent copy of the disk, with no open files."""
         other = MemoryDisk()
         files = {at: file.copy() for at, file in self._files().items()}
         other.names_cached = {path: files[id(file)] for path, file in self.names_cached.items()}

@@ -1,6 +1,6 @@
 """What the members and clients of a simulated cluster share: its configuration, the network and the invariant checker.
 
-The seed draws the configuration.
+The configuration is picked at random from the seed.
 """
 
 from collections.abc import Mapping
@@ -17,40 +17,51 @@ from metaraft.server.step import SECOND_BATCH_MIN
 from metaraft.snapshot.log_retention import Allowance
 
 SIZES = (1, 3, 3, 5)
-"""Numbers of members, as often as they are drawn."""
+"""The cluster sizes from which a seed picks. A repeated size is picked more often."""
 
 COLLIDING, COLLIDING_DELAY_S = 0.25, 0.1
-"""The share of seeds with colliding elections, and the latency between their members. That is as long as a heartbeat,
-and election timeouts are nearly equal, so leaders change often, and responses arrive when they no longer count."""
+"""The share of seeds in which elections collide, and the latency between members in those seeds.
+
+The latency is as long as a heartbeat interval, and election timeouts are nearly equal, so leaders change often and
+responses arrive when they are already stale.
+"""
 
 COLLIDING_SIZES = (3, 5)
 
 SCRIPTED, SCRIPTED_DELAY_S = 0.15, 0.04
-"""The share of seeds whose only faults are scenarios (`chaos.sim.faults.scenario`), and the latency between their
-members: longer than the interval at which a scenario checks its condition. Each of their appends has one entry."""
+"""The share of seeds whose only faults are scripted scenarios (`chaos.sim.faults.scenario`), and the latency between
+members in those seeds.
+
+The latency is longer than the interval at which a scenario checks its condition. In these seeds, each append carries
+one entry.
+"""
 
 SCRIPTED_SIZE = 5
 
 TAILS, TAIL_BYTES = 0.5, 2 * KIB
-"""The share of seeds in which some members keep hardly any log for members that lag, and how much they keep."""
+"""The share of seeds in which some members retain very little log for lagging members, and how many bytes they
+retain."""
 
 TAIL_BYTES_MAX = 64 * MIB
-"""How much log the other members keep: all of it."""
+"""How many bytes of log the remaining members retain for lagging members. This is enough for the entire log."""
 
 
 def keeping(tail_bytes: int) -> Allowance:
-    """The allowance of a member whose operator has set the tail."""
+    """Return the log retention limits of a member that is configured to retain `tail_bytes` of its log."""
     return Allowance(tail_bytes, tail_bytes, TAIL_BYTES_MAX)
 
 
 def incarnation_of(slot: int) -> str:
-    """The first incarnation of a slot."""
+    """Return the initial incarnation id of the member in a slot."""
     return f"{slot:032x}"
 
 
 class Environment:
-    """A cluster as its members and clients see it. `size` fixes the number of members. With `scripted` the cluster is
-    configured for scenarios whatever the seed draws. With `founders` only that many are members at first."""
+    """The configuration, network and invariant checker that the simulated members and clients share.
+
+    `size` fixes the number of members. `scripted` configures the cluster for scripted scenarios, regardless of the
+    seed. `founders` limits how many of the machines are members at the start.
+    """
 
     members: Mapping[int, Machine[Any]]
     """The machines of the members by slot. `chaos.sim.cluster.cluster.Cluster` creates them."""
@@ -65,8 +76,8 @@ class Environment:
         self.slots = tuple(range(1, (size or drawn) + 1))
         self.membership = Membership({slot: SlotAssignment(incarnation_of(slot)) for slot in self.slots[:founders]})
         longest_s = 0.55 if self.colliding else Timings().election_timeout_max_s
-        # the fallback takes twice as long as in the product: a deposed leader that does not hear of the new one goes on
-        # for longer, because no guarantee may depend on its stepping down
+        # The leader fallback timeout is twice as long as in the product, so that a deposed leader that does not hear
+        # from its successor carries on for longer. No guarantee may depend on that leader stepping down.
         self.timings = Timings(election_timeout_max_s=longest_s, leader_fallback_s=2.0)
         self.limits = Limits(
             append_bytes_max=1 if self.scripted else draw.choice((512, 2 * KIB, 64 * KIB)),
@@ -77,13 +88,14 @@ class Environment:
         )
         tail_bytes = (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(TAILS) else (TAIL_BYTES_MAX,)
         self.allowances = {slot: keeping(draw.choice(tail_bytes)) for slot in self.slots}
-        """How much log each member keeps for members that lag."""
+        """How much log each member retains for lagging members, by slot."""
         self.verify_extra_s = 0.0
         """How much longer than usual a member takes to verify a snapshot."""
         self.second_batch_min = SECOND_BATCH_MIN if world.seed % 2 else 1
-        """With the product's value alone, so few clients would hardly ever have two batches in flight."""
+        """The threshold for sending a second batch of commands while one is in flight. Half of the seeds lower it to 1,
+        because with the product's value these few clients would rarely have two batches in flight."""
         self.short_of_space: dict[int, bool] = {}
-        """The slots whose drives are short of space, and whether each is full."""
+        """For each member whose drive is low on space, by slot: whether the drive is completely full."""
         self.checker = InvariantChecker(self.slots, self.membership)
         self.network = Network(world, self.count)
         if self.colliding:

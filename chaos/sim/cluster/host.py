@@ -1,6 +1,7 @@
-"""A machine and its process: what simulated members have in common with those of the unguarded library.
+"""Base classes for a simulated machine and its process, shared by Trilith's members and by the unmodified PySyncObj
+nodes.
 
-A machine outlives its processes. What arrives for one process, or was scheduled by it, never reaches the next one.
+A machine outlives its processes. Messages and timers that belong to one process never reach the next process.
 """
 
 from collections.abc import Callable, Mapping
@@ -12,7 +13,7 @@ from chaos.sim.cluster.world import World
 
 
 class Machine[P: HostedProcess]:
-    """The machine of one slot. `process` is None while none runs."""
+    """The simulated machine of one member slot. `process` is None while no process is running."""
 
     def __init__(self, world: World, slot: int) -> None:
         self.world = world
@@ -24,11 +25,11 @@ class Machine[P: HostedProcess]:
 
     @property
     def pid(self) -> int:
-        """The process that accepts connections; 0: none does."""
+        """The id of the process that accepts connections, or 0 if the machine is paused or runs no process."""
         return 0 if self.process is None or self.paused else self.process.pid
 
     def resume(self) -> None:
-        """End a pause, as SIGCONT does."""
+        """Resume the paused process, as SIGCONT does."""
         if self.paused:
             self.paused = False
             self.world.trace(self.name, "resumes")
@@ -36,13 +37,13 @@ class Machine[P: HostedProcess]:
                 self.process.run_deferred()
 
     def deliver(self, pid: int, handle: Callable[..., None], *arguments: object) -> None:
-        """Call a method of process `pid`, if it still runs, with what arrived for it."""
+        """Deliver a message by calling the method `handle` on process `pid`, unless that process has exited."""
         if self.process is not None and self.process.pid == pid:
             self.process.run(handle, self.process, *arguments)
 
 
 class HostedProcess:
-    """A process that can be paused, and has a channel to each other member."""
+    """A simulated process that can be paused, and has a channel to every other member."""
 
     def __init__(self, member: Machine[Any], pid: int, network: Network) -> None:
         self.member = member
@@ -53,20 +54,22 @@ class HostedProcess:
         self._deferred: list[tuple[Callable[..., None], tuple[object, ...]]] = []
 
     def connect(self, members: Mapping[int, Machine[Any]], on_change: Callable[[int, bool], None]) -> None:
-        """Open a channel to each other member; `on_change` gets its slot, and whether it is connected."""
+        """Open a channel to every other member. `on_change` is called with a member's slot and whether it is
+        connected."""
         for other in members.values():
             if other is not self.member:
                 changed = partial(self.run, on_change, other.slot)
                 self.channels[other.slot] = self.network.channel(self.member, other, changed)
 
     def disconnect(self, *, power_cut: bool) -> None:
-        """The process has ended: its system resets its connections at once, unless the power failed."""
+        """Close the channels of an exited process. Its peers see a reset immediately, or only later after a power
+        cut."""
         for channel in self.channels.values():
             self.network.forget(channel)
         self.network.process_ended(self.member, at_once=not power_cut)
 
     def run(self, what: Callable[..., None], *arguments: object) -> None:
-        """Call something now, or when the pause ends; never after the process has ended."""
+        """Call `what` now, or after the pause if the process is paused. Do nothing if the process has exited."""
         if self.member.process is not self:
             return
         if self.member.paused:
@@ -75,11 +78,11 @@ class HostedProcess:
             what(*arguments)
 
     def run_deferred(self) -> None:
-        """The pause has ended: run everything that came during it."""
+        """Schedule all calls that were deferred while the process was paused."""
         deferred, self._deferred = self._deferred, []
         for what, arguments in deferred:
             self.later(0.0, what, *arguments)
 
     def later(self, delay_s: float, what: Callable[..., None], *arguments: object) -> None:
-        """Call something after a delay, if the process still runs."""
+        """Call `what` after a delay, unless the process has exited by then."""
         self.world.at(delay_s, self.run, what, *arguments)

@@ -1,4 +1,5 @@
-"""The machine of a simulated member: disk, clock and database rows, which outlive its processes, and its crashes."""
+"""The machine of a simulated member: its disk, clock and database rows, which outlive its processes, and the ways it
+crashes."""
 
 import contextlib
 from abc import ABC, abstractmethod
@@ -32,21 +33,26 @@ from metaraft.state import machine
 SECTOR_BYTES = 512
 
 SYNC_CALLS = (1, 2, 2, 3, 5)
-"""The disk call at which a process dies during a sync: most syncs make two, a write and an fdatasync."""
+"""Choices for the number of the disk call at which a process dies during a sync. Most syncs make two calls: a write and
+an fdatasync."""
 
 RESTART_S = 0.5
-"""Mean time until a process that died is started again (a supervisor waits 0.2 s, then longer)."""
+"""Mean time until a crashed process is restarted. The real supervisor waits 0.2 s at first, and then longer."""
 
 
 JOURNAL = MEMBER / "journal"
 
 
 class Crash(Exception):
-    """The simulated process dies at this point."""
+    """Raised at a crash point to make the simulated process die there."""
 
 
 class MemberProcess(HostedProcess, ABC):
-    """The state that a process recovers from its machine at a start. `chaos.sim.cluster.process` adds the loops."""
+    """The base of a simulated member process, which recovers its journal, database and Raft core from the disk at
+    startup.
+
+    `chaos.sim.cluster.process` adds the event loops.
+    """
 
     member: "Member[Any]"
 
@@ -64,7 +70,7 @@ class MemberProcess(HostedProcess, ABC):
             skim=True,
         )
         if member.flipped_bit is not None:
-            self.journal.verify_from(0)  # a real member finds damage among its applied entries only when it reads them
+            self.journal.verify_from(0)  # a real member detects corruption in applied entries only when it reads them
         self.journal.begin(cluster.checker.twins[member.slot], cluster.checker)
         cluster.checker.opened(member.slot, self.journal)
         finish(MEMBER, self.journal, member.disk)
@@ -91,7 +97,7 @@ class MemberProcess(HostedProcess, ABC):
 
 
 class Member[P: MemberProcess](Machine[P]):
-    """The machine of one member, and the faults that are scheduled for it."""
+    """The simulated machine of one member, with the faults that are scheduled for it."""
 
     def __init__(self, cluster: Environment, slot: int, new_process: Callable[["Member[P]", int], P]) -> None:
         super().__init__(cluster.world, slot)
@@ -101,33 +107,38 @@ class Member[P: MemberProcess](Machine[P]):
         self.disk = MemoryDisk()
         self.rows: Rows = Database.create()
         self.database = bytes(NAME_BYTES).hex()
-        """Name of the snapshot that the rows came from; zeros: they were created here."""
+        """The name of the snapshot from which the database rows were installed, or all zeros if they were created on
+        this machine."""
         self.snapshots: dict[str, Snapshot] = {}
         """The snapshots on the disk, by name."""
         self.crash_after: int | None = None
-        """The process dies at this crash point, counted from now."""
+        """The number of crash points until the process dies, or None if no crash is scheduled."""
         self.sync_crash_after: int | None = None
-        """The process dies at this disk call of its next sync."""
+        """The number of the disk call in its next sync at which the process dies, or None if no such crash is
+        scheduled."""
         self.power_fails = False
-        """Whether such a crash is a power cut of the machine."""
+        """Whether the next crash is a power cut of the machine, rather than the death of only the process."""
         self.power_fails_next = False
-        """Whether the power also fails in the first sync of the process after the one that dies in its sync."""
+        """Whether, after the process dies in a sync, the power also fails during the first sync of the restarted
+        process."""
         self.sync_s = 0.001
         self.wall_offset_ms = 0
         self.fsyncs_fail = self.full = False
         self.flipped_bit: tuple[Path, int] | None = None
-        """A corrupted file, and which bit of it is wrong."""
+        """The path of a deliberately corrupted file and the position of its flipped bit, or None."""
         Journal.create(JOURNAL, cluster_id=CLUSTER_ID, slot=slot, incarnation=self.incarnation, disk=self.disk)
         create_database_file(self.disk, self.database)
 
     @property
     def wall_ms(self) -> int:
-        """This machine's wall clock."""
+        """The time on this machine's wall clock, which may be wrong, in milliseconds since the Unix epoch."""
         return self.world.wall_ms + self.wall_offset_ms
 
     def start(self) -> None:
-        """Start a process on what the disk kept, unless one runs. Raises Violation if it should start and does not, or
-        the other way round."""
+        """Start a process from the contents of the disk, unless one is already running.
+
+        Raises Violation if the process cannot start from an intact disk, or starts from a corrupted disk.
+        """
         if self.process is not None:
             return
         self.last_pid += 1
@@ -136,41 +147,44 @@ class Member[P: MemberProcess](Machine[P]):
             process = self._new_process(self, self.last_pid)
         except Crash:
             self.crash()
-        except (OSError, Unavailable) as error:  # Unavailable: a full disk, on which a later start may succeed
+        except (OSError, Unavailable) as error:  # Unavailable means that the disk is full; a later start may succeed
             self.fail(error)
         except Corrupt as error:
             if self.flipped_bit is None:
                 raise Violation("durability", f"{self.name} cannot start after a crash: {error}") from error
-            self.cluster.count("corruption found at a start")
+            self.cluster.count("corruptions detected at startup")
             self.fail(error)
         else:
             if self.flipped_bit is not None:
-                raise Violation("durability", f"{self.name} starts although bit {self.flipped_bit[1]} is flipped")
+                raise Violation(
+                    "durability",
+                    f"{self.name} started although bit {self.flipped_bit[1]} of one of its files was flipped",
+                )
             self.process = process
             process.begin()
 
     def install_snapshot(self, name: str) -> None:
-        """Replace the database rows by those of a snapshot."""
+        """Replace the database rows with the rows of a snapshot."""
         snapshot = self.snapshots[name]
         self.database, self.rows = name, Rows.of(snapshot.rows)
         self.cluster.count("snapshots installed")
         self.cluster.checker.applied(self.slot, snapshot.info.index, snapshot.rows.set_hash)
 
     def restart(self, process: P) -> None:
-        """The process has marked a snapshot for installation and exited; its supervisor starts the next one at once."""
+        """Restart the process immediately, as the supervisor does when a member exits to install a snapshot."""
         if self.process is process:
             self.end(power_cut=False)
             self.world.at(0.0, self.start)
 
     def repair(self) -> None:
-        """Correct a flipped bit, and start the process if none runs."""
+        """Undo a flipped bit, and start the process if it is not running."""
         if self.flipped_bit is not None:
             self.disk.flip_bit(*self.flipped_bit)
             self.flipped_bit = None
         self.start()
 
     def crash(self) -> None:
-        """The process dies at the crash point chosen for it, and is started again later."""
+        """Stop the process at its scheduled crash point, and restart it after a random delay."""
         self._stop()
         self.world.at(self.world.random_delay(RESTART_S), self._start_again)
 
@@ -186,8 +200,8 @@ class Member[P: MemberProcess](Machine[P]):
         self._stop()
 
     def fail(self, error: Exception) -> None:
-        """The process exits because of a disk error."""
-        self.cluster.count("processes ended by their disk")
+        """Make the process exit because of a disk error."""
+        self.cluster.count("processes that exited on a disk error")
         self.world.trace(self.name, "exits: {}", error)
         self.power_fails = False
         self._stop()
@@ -197,7 +211,7 @@ class Member[P: MemberProcess](Machine[P]):
         self.crash_after, self.sync_crash_after, self.paused = None, None, False
         random = self.world.random
         if process is not None and process.syncing:
-            # a sync takes time: a process that dies during one has made some of its disk calls
+            # A sync takes time, so a process that dies during a sync has already made some of its disk calls.
             self.crash_after = random.choice(SYNC_CALLS)
             with contextlib.suppress(Crash, OSError):
                 process.journal.sync()
@@ -205,7 +219,7 @@ class Member[P: MemberProcess](Machine[P]):
         self.disk.on_call = lambda name: None
         if process is not None:
             lost = process.database.end(random, power_cut=self.power_fails)
-            self.world.trace(self.name, "dies{}, {} transactions lost", " by a power cut" * self.power_fails, lost)
+            self.world.trace(self.name, "dies{}; {} transactions are lost", " in a power cut" * self.power_fails, lost)
             process.disconnect(power_cut=self.power_fails)
         else:
             self.rows.undo(self.rows.changes)
@@ -219,13 +233,14 @@ class Member[P: MemberProcess](Machine[P]):
             self.disk = self.disk.kill()
 
     def _kept(self, length: int, keeps: float, tears: float) -> int:
-        """How many bytes of a piece of a write survive: some if it tears, else all or none."""
+        """Return how many bytes of a written sector survive a power cut: a random prefix if the sector tears, otherwise
+        all or none."""
         if self.world.chance(tears):
             return self.world.random.randint(0, length)
         return length if self.world.chance(keeps) else 0
 
     def crash_point(self) -> None:
-        """A point between two steps. Raises Crash if the process is to die here."""
+        """Mark a point at which the process can crash. Raises Crash if a crash is scheduled for this point."""
         if self.crash_after is not None:
             self.crash_after -= 1
             if self.crash_after <= 0:

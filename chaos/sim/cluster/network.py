@@ -1,16 +1,17 @@
-"""The network: connections that delay, hold back, drop and break, as TCP below the product's channels does.
+"""The simulated network: connections that delay, hold back and drop frames, and break, as TCP does below the product's
+channels.
 
-Rules, and their sources (`cluster.rpc.client`, `cluster.rpc.send_queue`):
-* A host connects to each member that it talks to. Frames of one connection arrive in order. A frame in the middle may
-  be dropped: a full send queue does that.
-* When a connection breaks, the first part of its frames in flight may still arrive, even after frames of the next
-  connection; the rest is lost. The channel itself never retransmits a frame, so the product sees no duplicates but a
-  client's own. As a fault that goes beyond it, the last frames of a broken connection between members may arrive twice.
-  (Not a client's frames: a client may have been told that its command did not happen because no leader took it, and no
-  member could prevent a duplicate that arrives later from making that false.)
-* A closed link holds frames back, as a sender that retransmits its segments does, until it opens or the connection
-  breaks. One direction may be closed alone. A new connection needs both.
-* What was sent to one process never reaches the next process on that host, which resets the connection instead.
+The rules follow `cluster.rpc.client` and `cluster.rpc.send_queue`:
+* A host connects to each member that it sends to. The frames of one connection arrive in order. A frame in the middle
+  may be dropped, as happens when a send queue is full.
+* When a connection breaks, its first frames in flight may still arrive, even after frames of the next connection; the
+  rest are lost. A channel never retransmits a frame, so the only duplicates that the product really sees are a client's
+  own retries. As an additional fault, the last frames of a broken connection between members may arrive twice. A
+  client's frames are never duplicated: the client may have been told that its command did not happen because no leader
+  accepted it, and no member could prevent a later duplicate from making that false.
+* A closed link holds frames back, like a sender that retransmits its TCP segments, until the link opens or the
+  connection breaks. One direction may be closed on its own. A new connection needs both directions.
+* A frame that was sent to one process never reaches the next process on that host, which resets the connection instead.
 """
 
 from collections import defaultdict, deque
@@ -22,27 +23,31 @@ from typing import Protocol
 from chaos.sim.cluster.world import World
 
 FIRST_CLIENT = 100
-"""Hosts from this number on are clients, those below it members."""
+"""The lowest host number of a client. Hosts with lower numbers are members."""
 
 FRAMES_MAX = 400
-"""Frames in flight in one direction; one more is dropped (stands for `rpc_send_queue_bytes_max`)."""
+"""The maximum number of frames in flight in one direction; additional frames are dropped. It models
+`rpc_send_queue_bytes_max`."""
 
 FIRST_RETRY_S, RETRY_S_MAX = 0.05, 1.0
-"""First and longest backoff of a connection (`cluster.rpc.client`)."""
+"""The first and the longest delay between connection attempts, as in `cluster.rpc.client`."""
 
 REPEATED_MAX = 8
-"""Frames of a broken connection that may arrive twice."""
+"""The number of most recently delivered frames of a broken connection that may arrive twice."""
 
 NOTICE_S = 4.0
-"""Mean time until a silent connection is closed (keepalives, a send queue that stalls)."""
+"""Mean time until a host detects a dead connection and closes it, through keepalives or a stalled send queue."""
 
 STALE_S = 0.4
-"""Mean delay of what still arrives from a broken connection (about an election timeout)."""
+"""Mean delay of the frames that still arrive after their connection broke. It is about one election timeout."""
 
 
 class Host(Protocol):
-    """An end of connections. `pid` is the process that accepts them, 0 if none does; `last_pid` the last one
-    started."""
+    """An endpoint of simulated connections.
+
+    `pid` is the process that accepts connections, or 0 if there is none. `last_pid` is the most recently started
+    process.
+    """
 
     @property
     def host(self) -> int: ...
@@ -53,14 +58,14 @@ class Host(Protocol):
 
 
 class Link:
-    """One direction between two hosts."""
+    """The one-way network path from one host to another, with its latency, loss rate and bandwidth."""
 
     def __init__(self) -> None:
         self.streams: list[Stream] = []
         self.reset()
 
     def reset(self) -> None:
-        """Make the link fast and open."""
+        """Restore the link to its default state: open, fast and lossless."""
         self.delay_s, self.jitter_s, self.loss, self.bytes_per_s = 0.0003, 0.0005, 0.0, 1e9
         self.closed = False
 
@@ -76,7 +81,7 @@ class _Frame:
 
 @dataclass(slots=True, eq=False)
 class Stream:
-    """One direction of one connection. `pid` is the process at its end."""
+    """One direction of one connection. `pid` is the receiving process."""
 
     channel: "Channel"
     link: Link
@@ -89,8 +94,11 @@ class Stream:
 
 @dataclass(slots=True, eq=False)
 class Channel:
-    """Keeps a connection to a member, and connects again when it breaks. `on_change` gets True when it is connected,
-    False when it breaks. `links` has the two directions; `outgoing` and `incoming` are None while disconnected."""
+    """A connection to a member that is reestablished whenever it breaks.
+
+    `on_change` is called with True when the channel connects and with False when it breaks. `links` has the two
+    directions. `outgoing` and `incoming` are None while the channel is disconnected.
+    """
 
     sender: Host
     to: Host
@@ -102,7 +110,7 @@ class Channel:
 
 
 class Network:
-    """All links and channels. `links` has them by sender and receiver."""
+    """The simulated network, with all its channels and links. `links` is keyed by (sender, receiver)."""
 
     def __init__(self, world: World, count: Callable[[str], None]) -> None:
         self.world = world
@@ -115,7 +123,7 @@ class Network:
     # ---- connections
 
     def channel(self, sender: Host, to: Host, on_change: Callable[[bool], None]) -> Channel:
-        """Open a channel."""
+        """Open a channel from `sender` to `to`, and start connecting."""
         links = self.links[sender.host, to.host], self.links[to.host, sender.host]
         channel = Channel(sender, to, links, on_change)
         self.channels.append(channel)
@@ -123,14 +131,17 @@ class Network:
         return channel
 
     def forget(self, channel: Channel) -> None:
-        """Close the channel of a process that has ended."""
+        """Permanently close a channel whose process has exited."""
         self._drop(channel)
         channel.dials = -1
         self.channels.remove(channel)
 
     def process_ended(self, host: Host, *, at_once: bool) -> None:
-        """The process that accepted connections on this host has ended. `at_once`: its system resets them; otherwise
-        the other ends notice it later."""
+        """Break the connections to a host whose process has exited.
+
+        With `at_once`, the host's kernel resets them immediately. Otherwise the peers detect the broken connections
+        later.
+        """
         for channel in self.channels:
             if channel.to is host and channel.outgoing is not None:
                 after = self.world.random_delay(0.001 if at_once else NOTICE_S)
@@ -138,10 +149,10 @@ class Network:
 
     def _reset(self, channel: Channel, stream: Stream) -> None:
         if channel.outgoing is stream:
-            self.break_connection(channel, "the process has ended")
+            self.break_connection(channel, "the remote process has exited")
 
     def break_connection(self, channel: Channel, why: str) -> None:
-        """Break the connection, if there is one. The channel connects again soon."""
+        """Break the channel's connection if it has one, and schedule a reconnect."""
         if channel.outgoing is None:
             return
         self.world.trace(_name(channel.sender.host), "loses its connection to {}: {}", _name(channel.to.host), why)
@@ -164,7 +175,8 @@ class Network:
         channel.on_change(True)
 
     def _drop(self, channel: Channel) -> None:
-        """The first frames in flight may still arrive, perhaps late, and perhaps twice; the others are lost."""
+        """Drop the channel's connection. The first frames in flight may still arrive, possibly late or twice; the
+        others are lost."""
         random = self.world.random
         for stream in (channel.outgoing, channel.incoming):
             if stream is None:
@@ -182,7 +194,7 @@ class Network:
                     self.world.at(late, self._deliver, stream, frame)
             for frame in (*stream.arrived, *stream.in_flight):
                 if channel.sender.host < FIRST_CLIENT and self.repeats and self.world.chance(self.repeats):
-                    self._count("frames repeated")
+                    self._count("frames delivered twice")
                     self.world.at(self.world.random_delay(2 * STALE_S), self._deliver, stream, frame)
             stream.in_flight.clear()
         channel.outgoing = channel.incoming = None
@@ -193,7 +205,8 @@ class Network:
     # ---- frames
 
     def send(self, stream: Stream | None, size: int, deliver: Callable[..., None], *arguments: object) -> bool:
-        """Send a frame: `deliver(pid, *arguments)` is called when it arrives. False: it was dropped."""
+        """Send a frame, and return False if it was dropped. `deliver(pid, *arguments)` is called when the frame
+        arrives."""
         if stream is None or stream.broken:
             return False
         link = stream.link
@@ -220,12 +233,12 @@ class Network:
         if frame.lost:
             return
         if not stream.broken:
-            assert stream.in_flight[0] is frame, "a connection keeps the order of its frames"
+            assert stream.in_flight[0] is frame, "the frames of a connection must arrive in order"
             stream.in_flight.popleft()
             stream.arrived.append(frame)
         channel = stream.channel
         if stream is channel.outgoing and channel.to.pid and stream.pid != channel.to.last_pid:
-            self.break_connection(channel, "the process there is a new one")
+            self.break_connection(channel, "the remote process has restarted")
             return
         self._deliver(stream, frame)
 
@@ -238,7 +251,10 @@ class Network:
             link.delay_s, link.jitter_s = delay_s, jitter_s
 
     def close(self, sender: int, to: int, *, at_once: bool) -> None:
-        """Close one direction. Connections that need it break: `at_once`, or when their ends notice it."""
+        """Block traffic in one direction, and break the connections that use it.
+
+        They break immediately with `at_once`, and otherwise when their endpoints detect the outage.
+        """
         link = self.links[sender, to]
         if link.closed:
             return
@@ -246,16 +262,16 @@ class Network:
         self.world.at(0.0 if at_once else self.world.random_delay(NOTICE_S), self._notice, link)
 
     def hold(self, sender: int, to: int) -> None:
-        """Close one direction without breaking connections."""
+        """Hold back the frames in one direction, without breaking connections."""
         self.links[sender, to].closed = True
 
     def _notice(self, link: Link) -> None:
         if link.closed:
             for channel in [channel for channel in self.channels if link in channel.links]:
-                self.break_connection(channel, "nothing passes")
+                self.break_connection(channel, "the link is blocked")
 
     def repair(self) -> None:
-        """Make all links fast and open, also for frames in flight."""
+        """Undo all network faults: open all links and make them fast, also for the frames in flight."""
         self.repeats = 0.0
         self.open_all()
         for link in self.links.values():
@@ -273,7 +289,7 @@ class Network:
             self.open(sender, to)
 
     def open(self, sender: int, to: int) -> None:
-        """Open one direction: frames held back arrive now, in order."""
+        """Unblock one direction, and deliver the frames that were held back, in order."""
         link = self.links[sender, to]
         if not link.closed:
             return

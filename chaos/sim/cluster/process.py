@@ -1,8 +1,8 @@
-"""A simulated process of a member. It runs the real core, journal, state machine and `MemberLogic`.
+"""A simulated process of a member. It runs the real Raft core, journal, state machine and `MemberLogic`.
 
-The Ready loop follows `metaraft.server.ready_loop` in virtual time, the apply loop `metaraft.storage.applier`, the
-notes and the log cut `metaraft.server.member`. The process may die between any two of their steps and at each disk call
-(`Member.crash_point`).
+In virtual time, the Ready loop follows `metaraft.server.ready_loop`, the apply loop follows `metaraft.storage.applier`,
+and the leader's periodic `LeaderNote` and log compaction follow `metaraft.server.member`. The process may die between
+any two of their steps and at each disk call (`Member.crash_point`).
 """
 
 import math
@@ -29,7 +29,8 @@ from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.applier import SLICE_BYTES_MAX, Executed
 
 LINGER_S = 0.03
-"""How long a follower gathers entries. The delay of a real one varies with the load (`metaraft.storage.applier`)."""
+"""How long a follower collects committed entries before it applies them. In `metaraft.storage.applier`, this delay
+varies with the load."""
 
 
 class _Reply(NamedTuple):
@@ -49,7 +50,8 @@ class _Reply(NamedTuple):
 
 
 class Process(MemberProcess):
-    """The loops of a member's process. The constructor raises the error that keeps the process from starting."""
+    """A simulated member process with its Ready loop and apply loop. The constructor raises an error if the process
+    cannot start."""
 
     def __init__(self, member: Member[Any], pid: int) -> None:
         super().__init__(member, pid)
@@ -66,7 +68,8 @@ class Process(MemberProcess):
         self._notices = NoticeWriter(self.slot, member.incarnation)
         self.lost_power = False
         self.notice = b""
-        """The shared memory for direct reads. It outlives the process."""
+        """The encoded status that the member publishes in shared memory for direct reads. It stays readable after the
+        process exits."""
         self._publish()
 
     def begin(self) -> None:
@@ -79,7 +82,10 @@ class Process(MemberProcess):
         self.later(NOTE_S * self.world.random.random(), self._maintain)
 
     def run(self, what: Callable[..., None], *arguments: object) -> None:
-        """As the base class does. What the call raises ends the process, or is a violation."""
+        """Call `what` as `HostedProcess.run` does, and handle its exceptions.
+
+        A crash or a disk error stops the process. A failed internal check is raised as a Violation.
+        """
         try:
             super().run(what, *arguments)
         except Crash:
@@ -90,7 +96,7 @@ class Process(MemberProcess):
             raise Violation("invariant", f"{self.member.name}: {type(error).__name__}: {error}") from error
 
     def disconnect(self, *, power_cut: bool) -> None:
-        """As the base class does."""
+        """Close the channels of the exited process, and record whether its machine lost power."""
         self.lost_power = power_cut
         super().disconnect(power_cut=power_cut)
 
@@ -99,10 +105,11 @@ class Process(MemberProcess):
         self.notice = self._notices.encode(status, self.database.applied, keys, self.world.now, offered=True)
 
     def notice_about(self, applied: int) -> bytes:
-        """The response to a reader on another host, whose database has applied this index."""
+        """Return this member's encoded notice for a reader on another host, whose local database has applied up to
+        `applied`."""
         return self._notices.encode(self.logic.status, applied, self.logic.unapplied.after(applied), 0.0, offered=True)
 
-    # ---- messages of members
+    # ---- messages between members
 
     def _peer_changed(self, slot: int, connected: bool) -> None:
         if connected:
@@ -133,7 +140,7 @@ class Process(MemberProcess):
         self.snapshots.receive(sender, frame)
 
     def receive(self, sender: int, method: Method, body: bytes) -> None:
-        """Handle a frame of another member."""
+        """Handle a Raft message or a `LeaderNote` from another member."""
         if method == Method.RAFT:
             incarnation, message = decode_message(body, self.cluster.limits.frame_bytes_max)
             self.world.trace(self.member.name, "from S{}: {}", sender, message)
@@ -148,7 +155,10 @@ class Process(MemberProcess):
             self.snapshots.on_leader_note(sender, note)
 
     def _weigh(self) -> None:
-        """Weigh the reports of all members, which arrive at once here."""
+        """Evaluate the health reports of all members, and hand over leadership if this leader's drive is full.
+
+        In the simulation, the reports arrive instantly.
+        """
         short, now = self.cluster.short_of_space, self.world.now
         reports = {
             slot: MemberReport(0, slot in short, 0, LEVEL, room_used_up=short.get(slot, False))
@@ -158,7 +168,7 @@ class Process(MemberProcess):
             self._reports.add(slot, report, now, 0)
         self._reports.weigh(reports[self.slot], self.logic.status.membership, now, leads=self.logic.leads)
         if self.logic.spare_full_members(self._reports, now):
-            self.cluster.count("leaders without room that handed over")
+            self.cluster.count("leadership transfers because of a full drive")
             self.wake()
 
     def _maintain(self) -> None:
@@ -189,12 +199,12 @@ class Process(MemberProcess):
             self.wake()
         self.later(NOTE_S, self._maintain)
 
-    # ---- calls of clients
+    # ---- calls from clients
 
     def call(
         self, incoming: Stream, deliver: Callable[..., None], call: int, method: Method, body: bytes, remaining_s: float
     ) -> None:
-        """Handle a call of a client."""
+        """Handle a status, read or commit call from a client."""
         logic, reply = self.logic, _Reply(self.network, incoming, deliver, call)
         deadline = self.world.now + remaining_s
         state_time_ms = logic.state_time_ms(self.world.now, self.member.wall_ms)
@@ -220,7 +230,7 @@ class Process(MemberProcess):
     # ---- the Ready loop (metaraft.server.ready_loop)
 
     def wake(self) -> None:
-        """Run a step: now, or after the current one."""
+        """Schedule a step of the Ready loop: now, or after the step that is in progress."""
         self._woken = True
         if not self._stepping:
             self._stepping = True
@@ -250,7 +260,7 @@ class Process(MemberProcess):
             self._synced(ready)
 
     def announce_slow_sync(self, waited_s: float) -> None:
-        """Tell the other members that this one waits for its disk."""
+        """Notify the other members that this member is waiting for a slow disk sync."""
         for slot, message in self.core.note_slow_sync(waited_s):
             self._send(slot, message)
 

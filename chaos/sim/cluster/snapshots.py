@@ -1,10 +1,11 @@
-"""Snapshots of the database, sent to a member that needs log entries which the leader has dropped.
+"""Simulates the transfer of a database snapshot to a member that needs log entries which the leader has already
+dropped.
 
-The source decides as `metaraft.snapshot.serve` does and the member acts as `metaraft.snapshot.fetch` does, in virtual
-time. A snapshot, the rows as of one entry, travels in pieces, which may be lost and are requested again. Its file on
-the simulated disk holds only the snapshot's name; the machine keeps the rows under that name. The installation is the
-product's own code on the simulated disk: the marker (`install.mark`), and what the next start does about it
-(`install.finish`).
+In virtual time, the sending member follows `metaraft.snapshot.serve`, and the receiving member follows
+`metaraft.snapshot.fetch`. A snapshot (the rows as of one log entry) is sent in pieces, which may be lost and are then
+requested again. Its file on the simulated disk contains only the snapshot's name; the machine keeps the rows under that
+name. The installation runs the product's own code on the simulated disk: `install.mark` writes the marker, and
+`install.finish` acts on it at the next start.
 """
 
 import errno
@@ -22,15 +23,18 @@ from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 
 MAKE_S, VERIFY_S, LEAVE_S = 0.2, 0.1, 0.03
-"""Mean times to make a snapshot, to verify one, and for a process to exit after it has marked one (longer than
-in fact, for the most part, so that others act in the meantime)."""
+"""Mean times to create a snapshot, to verify it, and for a process to exit after it has marked a snapshot for
+installation.
+
+They are mostly longer than the real times, so that other members act in the meantime.
+"""
 
 PIECES = 4
 PIECE_BYTES = 2000
 
 
 class SnapshotRequest(NamedTuple):
-    """SNAPSHOT_OFFER: requests a snapshot of an entry after `last_index`."""
+    """A simulated SNAPSHOT_OFFER call, which requests a snapshot that is newer than the log entry `last_index`."""
 
     last_index: int
 
@@ -42,8 +46,10 @@ class SnapshotOffer(NamedTuple):
 
 
 class PieceRequest(NamedTuple):
-    """SNAPSHOT_READ: requests a piece of a snapshot. With `number` equal to `PIECES` it is SNAPSHOT_DONE: no more
-    pieces are needed."""
+    """A simulated SNAPSHOT_READ call, which requests one piece of a snapshot.
+
+    If `number` equals `PIECES`, it stands for SNAPSHOT_DONE: no more pieces are needed.
+    """
 
     name: str
     number: int
@@ -60,17 +66,17 @@ type Frame = SnapshotRequest | SnapshotOffer | PieceRequest | Piece
 
 
 class Snapshots:
-    """Both sides of the transfer in one process."""
+    """The snapshot transfers of one simulated member process, both as the sender and as the receiver."""
 
     def __init__(self, process: MemberProcess, send: Callable[[int, Frame], None]) -> None:
         self._process = process
         self._send = send
         self._world = process.world
         self.retention = LogRetention()
-        # of a source
+        # state as the sender of a snapshot
         self._snapshot: Snapshot | None = None
         self._is_taking = False
-        # of a member that lags
+        # state as a lagging member that receives a snapshot
         self.fetching: Snapshot | None = None
         """The snapshot that is being fetched."""
         self._pieces = 0
@@ -79,7 +85,7 @@ class Snapshots:
         self._source = self._turns = self._attempts_left = self._index_min = 0
 
     def receive(self, sender: int, frame: Frame) -> None:
-        """Handle a frame of another member."""
+        """Handle a snapshot transfer frame from another member."""
         match frame:
             case SnapshotRequest(last_index):
                 self._on_request(sender, last_index)
@@ -90,7 +96,7 @@ class Snapshots:
             case Piece(name, number):
                 self._on_piece(name, number)
 
-    # ---- on a source
+    # ---- as the sender of a snapshot
 
     def _on_request(self, slot: int, last_index: int) -> None:
         process, snapshot = self._process, self._snapshot
@@ -101,11 +107,12 @@ class Snapshots:
             process.later(self._world.random_delay(MAKE_S), self._on_taken, self._take_snapshot())
 
     def _take_snapshot(self) -> Snapshot:
-        """The rows now. One read transaction sees all that is committed, and nothing committed later."""
+        """Return a snapshot of the committed rows. Like one read transaction, it contains nothing that is committed
+        later."""
         process = self._process
         rows, index = process.database.committed_rows(), process.database.applied
         term = process.journal.term_at(index)
-        assert term is not None, "the log is never cut beyond what is applied"
+        assert term is not None, "the log was compacted beyond the applied index"
         process.cluster.count("snapshots begun")
         if not process.logic.leads:
             process.cluster.count("snapshots begun by followers")
@@ -121,10 +128,10 @@ class Snapshots:
         if snapshot is not None and snapshot.name == name and number < PIECES:
             self._send(slot, Piece(name, number))
 
-    # ---- on a member that lags
+    # ---- as a lagging member that receives a snapshot
 
     def on_leader_note(self, leader: int, note: LeaderNote) -> None:
-        """The leader's note says whether this member needs a snapshot."""
+        """Handle the leader's periodic `LeaderNote`, and request a snapshot if it says that this member needs one."""
         slot = self._process.slot
         connected = [other for other, channel in self._process.channels.items() if channel.outgoing is not None]
         self._sources, self._index_min = (*note.sources_among(connected), leader), note.retained.get(slot, 0)
@@ -133,7 +140,7 @@ class Snapshots:
             self._request()
 
     def _request(self) -> None:
-        """Request a snapshot, and repeat that while nothing arrives."""
+        """Request a snapshot, and repeat the request for as long as no response arrives."""
         self._requesting = self._needed
         if not self._needed:
             return
@@ -141,7 +148,8 @@ class Snapshots:
         if not self._heard and not is_verifying:
             if self._attempts_left <= 0:
                 self._source = self._sources[self._turns % len(self._sources)]
-                self._turns, self._attempts_left = self._turns + 1, 2  # the first request only begins the snapshot
+                # The first request only starts the creation of the snapshot.
+                self._turns, self._attempts_left = self._turns + 1, 2
             self._attempts_left -= 1
             self._send(self._source, SnapshotRequest(max(self._process.journal.last_index, self._index_min - 1)))
         self._heard = False
@@ -185,7 +193,7 @@ class Snapshots:
             self._process.later(verify_s, self._install, self.fetching)
 
     def _install(self, snapshot: Snapshot) -> None:
-        """All pieces are there: mark the snapshot for installation, and exit."""
+        """Mark a completely received snapshot for installation, and restart the process."""
         process, disk = self._process, self._process.member.disk
         if self.fetching is not snapshot:
             return

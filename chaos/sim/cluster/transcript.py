@@ -10,16 +10,17 @@ import msgspec
 from metaraft.raft.messages import AppendEntries, AppendResponse, PreVote, PreVoteResponse, RequestVote, VoteResponse
 
 LAST = 150
-"""Events kept to be printed after a violation (some virtual seconds)."""
+"""The number of recent events that are kept to be printed after a violation. They cover a few virtual seconds."""
 
 _CUT = re.compile(r"(?<=[^']{40})[^']{20,}'")
-"""The rest of long text or bytes, which is not printed."""
+"""Matches the tail of a long quoted string or bytes value, which is omitted from the transcript."""
 
 type Line = tuple[float, str, str, tuple[object, ...]]
 
 
 class Transcript:
-    """Keeps the last events. `echo` is called with every line at once."""
+    """A buffer of the most recent events of a simulation. `echo`, if given, is called with each line as it is
+    recorded."""
 
     def __init__(self, echo: Callable[[str], None] | None = None) -> None:
         self._lines: deque[Line] = deque(maxlen=LAST)
@@ -33,25 +34,26 @@ class Transcript:
             self._echo(formatted(line))
 
     def last(self) -> list[str]:
-        """The last events, oldest first."""
+        """Return the most recent events as lines of text, oldest first."""
         return [formatted(line) for line in self._lines]
 
 
 def formatted(line: Line) -> str:
-    """An event as a line of text."""
+    """Format an event as a line of text."""
     at, actor, text, arguments = line
     return f"{at:10.6f}  {actor:<3} {text.format(*(described(argument) for argument in arguments))}"
 
 
 def described(value: object) -> object:
-    """A Raft message in the terms of the paper; anything else as it is, but for long text."""
+    """Format a value for the transcript: describe a Raft message in the terms of the Raft paper, and truncate long
+    strings in other structs."""
     match value:
         case AppendEntries(term, sequence, commit, prev_index, prev_term, entries):
             first, last = prev_index + 1, prev_index + len(entries)
             which = f"entries {first} to {last}" if entries else "no entries"
             return f"AppendEntries #{sequence} (term {term}, prev {prev_index}/{prev_term}, {which}, commit {commit})"
         case AppendResponse(term, sequence, accepted, index, hint_term):
-            outcome = f"matches up to {index}" if accepted else f"conflict, at most {index}/{hint_term}"
+            outcome = f"matches up to {index}" if accepted else f"conflict, matches at most up to {index}/{hint_term}"
             return f"response to AppendEntries #{sequence} (term {term}, {outcome})"
         case PreVote(term, number, last_index, last_term):
             return f"PreVote {number} (term {term}, last {last_index}/{last_term})"

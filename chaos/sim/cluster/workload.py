@@ -1,7 +1,7 @@
-"""The requests of simulated clients: the commands and queries that the API sends to the metadata members, on few names,
-so that clients conflict.
+"""The requests of simulated clients: the commands and queries that the API sends to the metadata members.
 
-Each client remembers what responses contained (ETags, uploads, the revision), and uses it although it may be outdated.
+The clients use only a few bucket names and keys, so that they conflict. Each client remembers values from earlier
+responses (ETags, uploads, the revision), and uses them even though they may be outdated.
 """
 
 from collections.abc import Callable
@@ -39,7 +39,7 @@ DISKS = tuple(bytes([number]) * 16 for number in range(1, 5))
 CHUNKS = tuple(sha256(bytes([number])).digest() for number in range(10))
 
 SECONDS = (0.3, 1.0, 3.0, 3.0, 8.0)
-"""Timeouts of calls."""
+"""The timeouts, in seconds, from which each call picks one at random."""
 
 
 class Request(NamedTuple):
@@ -55,7 +55,8 @@ class Workload:
     """Chooses the requests of one client."""
 
     def __init__(self, random: Random, number: int, pause_s: float, *, reads: bool = False) -> None:
-        """`reads`: a client that only reads, mostly what every command changes."""
+        """Create the workload of client `number`. With `reads`, the client only reads, mostly values that every command
+        changes."""
         self.pause_s = pause_s
         self._random = random
         self._number = number
@@ -77,14 +78,14 @@ class Workload:
     # ---- requests
 
     def next(self) -> Request:
-        """The next request."""
+        """Return the client's next request: an initial setup command, or else a random request."""
         if self._first:
             return self._request(self._first.pop(0))
         (make,) = self._random.choices(list(self._kinds), list(self._kinds.values()))
         return self._request(make(self))
 
     def touch(self) -> Request:
-        """A command that changes nothing."""
+        """Return a request with a command that changes nothing."""
         return self._request(Touch())._replace(seconds=8.0)
 
     def _request(self, content: AnyCommand | AnyQuery) -> Request:
@@ -154,13 +155,13 @@ class Workload:
         return DeleteObject(bucket, key, condition)
 
     def _rename(self) -> RenameObject:
-        """Mostly of an object that the client has seen."""
+        """Return a random rename command, usually for an object that the client has seen."""
         bucket, source = self._random.choice([*(place for place, etag in self._etags.items() if etag), self._place()])
         condition = Condition(if_none_match=("*",)) if self._random.random() < 0.3 else Condition()
         return RenameObject(bucket, source, self._random.choice(KEYS), condition=condition)
 
     def _transact(self) -> AnyCommand:
-        """Some operations on both buckets, of which a later one is often refused."""
+        """Return a random transaction on both buckets. Often one of its later operations is refused."""
         makers: tuple[Callable[[], Operation], ...] = (
             *(self._put, self._put, self._put_chunks, self._put_chunks, self._put_if_match, self._rename),
             lambda: DeleteObject(*self._place()),
@@ -175,11 +176,12 @@ class Workload:
         return self._random.choice(choices)
 
     def _get_snapshots(self) -> AnyQuery:
-        """Read from one of the last snapshots that the client has taken."""
+        """Return a query that reads a random key from one of the last snapshots that the client has taken."""
         return GetObject(self._random.choice(self._aliases[-2:] or BUCKETS), self._random.choice(KEYS))
 
     def _upload(self) -> AnyCommand | AnyQuery:
-        """One step of a multipart upload: create it, put a part, list its parts, complete or abort it."""
+        """Return a random step of a multipart upload: create it, put a part, list its parts, complete it or abort
+        it."""
         if not self._uploads or (len(self._uploads) < 3 and self._random.random() < 0.2):
             bucket, key = self._place()
             self._made += 1
@@ -243,7 +245,8 @@ class Workload:
     # ---- responses
 
     def finished(self, request: Request, outcome: object) -> Request | None:
-        """Learn from the outcome of a call. Returns a request to repeat with the same key, if it may have happened."""
+        """Remember the values in a call's outcome. If a command's outcome is unknown, sometimes return its request, to
+        be retried with the same idempotency key."""
         if isinstance(outcome, OutcomeUnknown):
             if request.command is not None and self._random.random() < 0.6:
                 return request
@@ -278,12 +281,13 @@ class Workload:
         return None
 
     def _forget(self, request: Request) -> None:
-        """The request succeeded without a result to remember, or its target does not exist."""
+        """Update the client's memory after a request that returned nothing to remember, or whose target does not
+        exist."""
         match request.query or request.command:
             case GetObject(bucket, key):
                 self._etags[bucket, key] = None
             case CompleteUpload(_, _, upload_id) | AbortUpload(_, _, upload_id) | ListParts(_, _, upload_id):
-                if self._random.random() < 0.7:  # otherwise the client repeats it
+                if self._random.random() < 0.7:  # otherwise the client keeps using the finished upload
                     self._uploads = [upload for upload in self._uploads if upload[2] != upload_id]
             case _:
                 pass
@@ -314,7 +318,7 @@ _KINDS: dict[Make, int] = {
     Workload._get_space: 5,
     Workload._list_buckets: 1,
 }
-"""What a client does, with weights."""
+"""The functions that generate a client's requests, each with its relative frequency."""
 
 _READ_KINDS: dict[Make, int] = {
     Workload._get_space: 5,

@@ -1,8 +1,8 @@
-"""Virtual time: events in order of time, one random source, one transcript.
+"""The core of the Raft simulation: a queue of events in virtual time, one random source and one transcript.
 
-A seed gives the same history on every machine, to the letter. So nothing in this package uses the real clock, the
-system's random source or the order of hashes; it has no threads and no sockets; and it draws durations by arithmetic
-alone, because a logarithm may differ in its last bit between two machines' libraries.
+A seed must produce exactly the same run on every machine. Therefore nothing in this package uses the real clock, the
+system's random source, hash order, threads or sockets. Random durations are computed with basic arithmetic only,
+because a logarithm may differ in its last bit between the libraries of two machines.
 """
 
 import heapq
@@ -12,14 +12,15 @@ from collections.abc import Callable
 from chaos.sim.cluster.transcript import Transcript
 
 START_S = 1000.0
-"""The monotonic clock when a world begins (not 0, which could be taken for an unset field)."""
+"""The monotonic clock at the start of a simulation. It is not 0, which could be mistaken for an unset field."""
 
 EPOCH_MS = 1_700_000_000_000
-"""The wall clock at that time."""
+"""The wall clock at the start of a simulation, in milliseconds since the Unix epoch."""
 
 
 class World:
-    """The event queue. The members share its monotonic clock; each has its own wall clock."""
+    """The event queue and virtual clock of a Raft simulation. All members share its monotonic clock, but each has its
+    own wall clock."""
 
     def __init__(self, seed: int, transcript: Transcript) -> None:
         self.seed = seed
@@ -51,11 +52,11 @@ class World:
         self.now = end
 
     def chance(self, probability: float) -> bool:
-        """True with this probability."""
+        """Return True with the given probability."""
         return self.random.random() < probability
 
     def random_delay(self, mean_s: float) -> float:
-        """A duration from 0 to three times the mean; short ones are more frequent."""
+        """Return a random duration between 0 and three times `mean_s`. Short durations are more likely."""
         return 3 * mean_s * self.random.random() ** 2
 
     def trace(self, actor: str, text: str, *arguments: object) -> None:

@@ -1,22 +1,24 @@
-"""Figure 8 of the Raft paper: an entry of an earlier term is on a majority, and is replaced all the same.
+"""The scenario in figure 8 of the Raft paper: an entry of an earlier term is stored on a majority, and is still
+overwritten.
 
-(a) Of five members L leads, and only F has the last entry that L added. (b) The other three elect U, which adds an
-entry of its own at the same index, and is cut off before anyone has it. (c) L or F is elected again and goes on to
-replicate the old entry: three members have it now, but neither of the two others has the new leader's own entry yet.
-(d) The new leader is cut off. U, whose last term is newer than the old entry's, is elected by those two, and replaces
-the entry. So no leader may have called it committed.
+(a) Of five members, L is the leader, and only F has the last entry that L added. (b) The other three elect U, which
+adds an entry of its own at the same index, and is cut off before any member receives it. (c) L or F is elected again
+and continues to replicate the old entry. Three members then have it, but neither of the two followers has the new
+leader's own entry yet. (d) The new leader is cut off. U, whose last term is newer than the old entry's, is elected by
+those two followers, and overwrites the entry. So no leader may have treated the entry as committed.
 """
 
 from chaos.sim.faults.scenario import LOOK_S, Scenario
 
 
 class FigureEight(Scenario):
-    """The scenario. It needs appends of one entry each, or step (c) has no such moment."""
+    """Plays figure 8 of the Raft paper. Each append must carry only one entry, or the state of step (c) never
+    occurs."""
 
-    succeeded = "entries of former terms replaced on a majority"
+    succeeded = "entries of earlier terms overwritten on a majority"
 
     def begin(self) -> None:
-        """(a) Leader and follower are alone; clients reach only these two."""
+        """Step (a): isolate the leader and one follower, and let the clients reach only these two."""
         follower = self.world.random.choice(self.rest)
         self._old = [self.leader, follower]
         self._others = [slot for slot in self.rest if slot != follower]
@@ -29,7 +31,8 @@ class FigureEight(Scenario):
         return self.last_index(self._old[1]) >= self._old_index
 
     def _has_votes(self) -> bool:
-        """(b) Whether one of the others has the votes of the other two, and does not know it yet."""
+        """Step (b): return whether one of the other three members has won the votes of the other two, but has not
+        received them yet."""
         for slot in self._others:
             own, voters = self.journal(slot), [other for other in self._others if other != slot]
             journals = [self.journal(voter) for voter in voters]
@@ -40,7 +43,7 @@ class FigureEight(Scenario):
         return False
 
     def _silence(self) -> None:
-        """The successor receives its votes, and nothing that it sends arrives."""
+        """Hold back everything that the new leader sends, while its votes still reach it."""
         self.hold([self._successor], self.rest)
         self.partition(self._old, [self._successor])
         self.when(self._has_own_entry, self._elect_again)
@@ -49,7 +52,7 @@ class FigureEight(Scenario):
         return self.leads([self._successor]) is not None and self.last_index(self._successor) >= self._old_index
 
     def _elect_again(self) -> None:
-        """(c) One of the two that have the old entry is elected by the successor's voters."""
+        """Step (c): isolate the successor, so that its voters elect one of the two members that have the old entry."""
         self.partition([self._successor], self.cluster.slots)
         self.reconnect(self._old, self._voters)
         self.when(self._leads_again, lambda: self.when(self._voter_has_old_entry, self._hold_appends))
@@ -59,22 +62,23 @@ class FigureEight(Scenario):
         return bool(self._again)
 
     def _voter_has_old_entry(self) -> bool:
-        """Whether one of the voters has the old entry, and so nothing of the new term yet."""
+        """Return whether one of the voters has received the old entry. At that moment it has no entry of the new term
+        yet."""
         return any(self.last_index(slot) >= self._old_index for slot in self._voters)
 
     def _hold_appends(self) -> None:
-        """Hold back the appends that follow, but not the responses."""
+        """Hold back the leader's next appends, but not the responses to its earlier appends."""
         self.hold([self._again], self._voters)
         self.when(self._knows_majority, self._replace)
 
     def _knows_majority(self) -> bool:
-        """Whether the leader knows that a majority has the old entry."""
+        """Return whether the leader knows that a majority has the old entry."""
         status = self.status(self._again)
         matches = () if status is None else status.match.values()
         return 1 + sum(match >= self._old_index for match in matches) > len(self.cluster.slots) // 2
 
     def _replace(self) -> None:
-        """(d) The successor is elected by the voters, which have the old entry."""
+        """Step (d): let the voters, which have the old entry, elect the successor, which then overwrites the entry."""
         self.partition(self._old, [*self._voters, self._successor])
         self.reconnect([self._successor], self._voters)
         self.when(lambda: self.leads([self._successor], self._term + 1) is not None, lambda: self.succeed(10 * LOOK_S))

@@ -1,24 +1,25 @@
-"""A snapshot arrives when the member that fetches it does not need it any more.
+"""Scenario: a snapshot arrives after the member that requested it has already caught up.
 
-M is cut off until L, the leader, has dropped log entries that M needs. M begins to fetch a snapshot; its pieces are
-held back, L is cut off from all others, and these elect one of them. If the new leader still has the log, M gets it,
-acknowledges entries beyond the snapshot, and then the snapshot arrives.
+Member M is cut off until L, the leader, has dropped log entries that M needs. M begins to fetch a snapshot. Its pieces
+are held back, L is cut off from all other members, and they elect a new leader. If the new leader still has the log, M
+receives it and acknowledges entries beyond the snapshot. Then the snapshot arrives.
 """
 
 from chaos.sim.faults.scenario import LOOK_S, Scenario
 
 CUT_S = 5.0
-"""How long to wait for the log to be cut, which happens once a second."""
+"""How long to wait for the leader to compact its log, which it does once a second."""
 
 
 class LateSnapshot(Scenario):
-    """The scenario."""
+    """Delays a snapshot until the member that requested it has caught up from the log."""
 
     slots_min = 3
-    succeeded = "snapshots that came too late"
+    succeeded = "snapshots that arrived after the member had caught up"
 
     def begin(self) -> None:
-        """One member is cut off. Its connections break: frames held back would arrive in the end."""
+        """Cut off one follower. Its connections are broken, because frames that are only held back would eventually
+        arrive."""
         self._lagging = self.world.random.choice(self.rest)
         self._others = [slot for slot in self.rest if slot != self._lagging]
         for other in (self.leader, *self._others, *self.clients):
@@ -27,12 +28,12 @@ class LateSnapshot(Scenario):
         self.when(self._lags, self._connect_to_leader, wait_s=CUT_S)
 
     def _lags(self) -> bool:
-        """Whether the leader has dropped entries that the member needs."""
+        """Return whether the leader has dropped log entries that the lagging member needs."""
         journal = self.journal(self.leader)
         return journal is not None and 0 < self.last_index(self._lagging) < journal.first_index
 
     def _connect_to_leader(self) -> None:
-        """The member hears of the leader alone, and requests a snapshot."""
+        """Reconnect the lagging member to the leader only, so that it requests a snapshot."""
         self.reconnect([self._lagging], [self.leader])
         self.when(self._fetches, self._depose)
 
@@ -43,13 +44,13 @@ class LateSnapshot(Scenario):
         return self._index > 0
 
     def _depose(self) -> None:
-        """The others go on without the leader, and with the member."""
+        """Isolate the leader, and let the other members continue together with the lagging member."""
         self.hold([self.leader], [self._lagging])
         self.partition([self.leader], self._others)
         self.reconnect([self._lagging], [*self._others, *self.clients])
         self.when(lambda: self.last_index(self._lagging) > self._index, self._deliver)
 
     def _deliver(self) -> None:
-        """The snapshot arrives."""
+        """Let the delayed snapshot reach the member."""
         self.open([self.leader], [self._lagging])
         self.succeed(50 * LOOK_S)

@@ -1,8 +1,9 @@
-"""Base of the scripted scenarios: faults in steps, each of which waits for the effect of the step before it.
+"""The base class of scripted scenarios: a sequence of faults in which each step waits for the effect of the previous
+step.
 
-Random faults hardly ever close and open five links in the right order, and yet a network may do just that. A scenario
-only changes links and the speed of disks, and decides by what correct and faulty members alike show, so it treats both
-the same. It gives up if the expected effect does not come, and ends with all links open.
+Random faults hardly ever close and open five links in the right order, but a real network may do just that. A scenario
+changes only links and disk speeds. It bases its decisions only on state that correct and faulty members both show, so
+it treats both the same. It gives up if the expected effect does not occur, and finishes with all links open.
 """
 
 from abc import ABC, abstractmethod
@@ -14,18 +15,20 @@ from metaraft.journal.journal import Journal
 from metaraft.raft.core import CoreStatus
 
 LOOK_S = 0.01
-"""How often a condition is checked. In seeds of scripted scenarios frames between members take longer than this."""
+"""The interval at which a scenario checks its condition. In seeds with scripted scenarios, frames between members take
+longer than this."""
 
 STEP_S = 3.0
 """How long a step waits for its condition."""
 
 
 class Scenario(ABC):
-    """A scenario around one leader. `end` is called when it is over, whether it succeeded or not."""
+    """A scripted sequence of faults aimed at one leader. `end` is called when the scenario is over, whether or not it
+    succeeded."""
 
     slots_min = 5
     succeeded = ""
-    """The name under which its successes are counted."""
+    """The name of the report counter that counts the scenario's successful runs."""
 
     def __init__(self, cluster: Cluster, leader: int, end: Callable[[], None]) -> None:
         self.cluster = cluster
@@ -34,17 +37,18 @@ class Scenario(ABC):
         self.rest = [slot for slot in cluster.slots if slot != leader]
         self.clients = [client.host for client in cluster.clients]
         self.abandoned = False
-        """Faults have ended: no additional step is made."""
+        """Set when fault injection has stopped, so that the scenario takes no more steps."""
         self._end = end
 
     @abstractmethod
     def begin(self) -> None:
-        """Make the first step."""
+        """Take the first step of the scenario."""
 
     # ---- steps
 
     def when(self, holds: Callable[[], bool], then: Callable[[], None], wait_s: float = STEP_S) -> None:
-        """Make the next step as soon as a condition holds."""
+        """Call `then` as soon as the condition `holds` is true. Give up the scenario if that does not happen within
+        `wait_s`."""
         if self.abandoned:
             return
         if holds():
@@ -55,32 +59,33 @@ class Scenario(ABC):
             self._end()
 
     def succeed(self, after_s: float) -> None:
-        """End as a success, after a delay in which the last step has its effect."""
+        """Finish the scenario as a success, after a delay that lets the last step take effect."""
         self.world.at(after_s, self.when, lambda: True, self._succeeded)
 
     def _succeeded(self) -> None:
         self.cluster.count(self.succeeded)
         self._end()
 
-    # ---- what members do
+    # ---- the state of the members
 
     def status(self, slot: int) -> CoreStatus | None:
-        """A member's status after its last step; None: it is down."""
+        """Return a member's Raft status after its last step, or None if the member is down."""
         process = self.cluster.members[slot].process
         return None if process is None else process.logic.status
 
     def journal(self, slot: int) -> Journal | None:
-        """A member's log; None: it is down."""
+        """Return a member's journal, or None if the member is down."""
         process = self.cluster.members[slot].process
         return None if process is None else process.journal
 
     def last_index(self, slot: int) -> int:
-        """The last index of a member's log; 0: it is down."""
+        """Return the last index of a member's log, or 0 if the member is down."""
         journal = self.journal(slot)
         return 0 if journal is None else journal.last_index
 
     def leads(self, slots: Collection[int], above: int = 0) -> int | None:
-        """The leader of the newest term, if it is one of these slots and its term is above `above`."""
+        """Return the slot of the newest leader if it is one of `slots` and its term is greater than `above`. Otherwise
+        return None."""
         slot = self.cluster.leading()
         if slot is None or slot not in slots:
             return None
@@ -96,7 +101,7 @@ class Scenario(ABC):
                 self.cluster.network.hold(sender, to)
 
     def open(self, senders: Collection[int], receivers: Collection[int]) -> None:
-        """Let these frames pass again."""
+        """Let frames pass from the senders to the receivers again."""
         for sender, to in product(senders, receivers):
             if sender != to:
                 self.cluster.network.open(sender, to)
