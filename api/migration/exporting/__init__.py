@@ -1,5 +1,5 @@
-"""`trilith export s3`: brings another S3 store up to the state of this cluster, with the engine of
-`api.migration.importing`.
+"""Implements `trilith export s3`, which updates another S3 store to match this cluster.
 
-As in that engine, the `source` is the store that is read, which is this cluster here.
+The export reuses the copy engine in `api.migration.importing`. That engine calls the store that it reads the `source`,
+so in an export the source is this cluster.
 """

@@ -1,7 +1,7 @@
-"""Decides what an export does with the versions of one key. Pure.
+"""Decides which versions of one key an export must send, replace or remove. Does no I/O.
 
-In MinIO and Trilith, a copy has the id and the date of its original. In any other store, copies are found as an import
-finds them: by the record, or else by their content and position.
+In MinIO and Trilith, a copy has the id and the date of its original. In any other store, copies are identified as in an
+import: by the record of earlier runs, or else by their content and position.
 """
 
 import hashlib
@@ -17,13 +17,15 @@ from api.migration.importing.alignment import compare, equal_pairs, mark_of_copy
 from api.migration.importing.listing import CUSTOMER_KEY, NULL, Version, Versions
 
 UNENCRYPTED = "the encryption of objects, as --unencrypted allows"
-"""The loss of a copy that is stored in plain text."""
+"""The report entry for a copy that the target stores unencrypted. The record stores this text, and later runs compare
+it."""
 
 _HEX_ID = re.compile(r"[0-9a-f]{32}")
 
 
 class Identity(NamedTuple):
-    """The id and the date of a copy. `nanoseconds` orders the versions of one millisecond in MinIO."""
+    """The version id and date that a copy gets at the target. `nanoseconds` orders versions that have the same
+    millisecond in MinIO."""
 
     version_id: str
     date_ms: int
@@ -32,11 +34,14 @@ class Identity(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class KeyDifference:
-    """`missing` has the versions to send, the oldest first. `pairs` has each other version with its copy.
+    """How the versions of one key differ between this cluster and the target.
 
-    `replaced` has the target's versions whose ids the missing versions need, by those ids. `surplus` has the target's
-    remaining versions. `withheld` has the versions that only their clients can decrypt. `is_conflict` means that a
-    write would destroy a newer object, which only the target has.
+    * `missing` lists the versions to send, oldest first.
+    * `pairs` lists each version that is already at the target, together with its copy.
+    * `replaced` contains the target's versions whose ids are needed for the missing versions, keyed by id.
+    * `surplus` lists the target's remaining versions.
+    * `withheld` lists the SSE-C versions, which only their clients can decrypt.
+    * `is_conflict` means that a write would destroy a newer object that exists only at the target.
     """
 
     missing: Mapping[Version, Identity]
@@ -48,7 +53,8 @@ class KeyDifference:
 
 
 def minio_id(version_id: str) -> str:
-    """The id of a version in MinIO, which accepts only UUIDs. MinIO also finds a UUID by its digits without dashes."""
+    """Convert a version id to a UUID, the only format that MinIO accepts. MinIO also finds a UUID by its digits without
+    dashes."""
     digits = version_id.replace("-", "")
     if not _HEX_ID.fullmatch(digits):
         digits = hashlib.sha256(version_id.encode()).hexdigest()[:32]
@@ -56,7 +62,7 @@ def minio_id(version_id: str) -> str:
 
 
 def has_identity(version: Version, copy: Version) -> bool:
-    """Whether clients find a copy by the id of its original, and see the same date."""
+    """Return whether a copy has the same version id (ignoring dashes) and the same date as its original."""
     is_same_id = version.version_id.replace("-", "") == copy.version_id.replace("-", "")
     return is_same_id and _has_date(copy, version.modified_ms or 0)
 
@@ -64,8 +70,11 @@ def has_identity(version: Version, copy: Version) -> bool:
 def differ(
     source: Versions, target: Versions, copied: Mapping[str, str], kind: Kind, *, versioned: bool
 ) -> KeyDifference:
-    """Compare the versions of one key. `copied` is the record of the key. `versioned` means that the bucket in this
-    cluster has or had versioning."""
+    """Compare the versions of one key in this cluster (`source`) with those at the target.
+
+    `copied` contains the record's entries for the key. `versioned` means that the bucket in this cluster has or had
+    versioning.
+    """
     withheld = tuple(one for one in source if one.encryption == CUSTOMER_KEY)
     source = tuple(one for one in source if one.encryption != CUSTOMER_KEY)
     wanted = _identities(source, kind, versioned=versioned)
@@ -87,7 +96,8 @@ def differ(
 
 
 def _identities(source: Versions, kind: Kind, *, versioned: bool) -> dict[Version, Identity]:
-    """A plain store with versioning chooses the id, which is then empty here."""
+    """Return the id and date that the copy of each version should get. The id is empty for a versioned bucket in a
+    generic S3 store, because such a store assigns ids itself."""
     found: dict[Version, Identity] = {}
     last = Identity("", 0)
     for version in source:
@@ -96,7 +106,7 @@ def _identities(source: Versions, kind: Kind, *, versioned: bool) -> dict[Versio
             last = Identity("" if kind == "plain" and versioned else version.version_id, date_ms)
         elif date_ms == last.date_ms:
             last = Identity(minio_id(version.version_id), date_ms, last.nanoseconds + 1)
-        else:  # an imported or replicated version may be older than the version below it
+        else:  # an imported or replicated version may have an earlier date than its predecessor
             last = Identity(minio_id(version.version_id), max(date_ms, last.date_ms + 1))
         found[version] = last
     return found
@@ -105,7 +115,8 @@ def _identities(source: Versions, kind: Kind, *, versioned: bool) -> dict[Versio
 def _exact_pairs(
     wanted: Mapping[Version, Identity], target: Versions, copied: Mapping[str, str], *, inserts: bool
 ) -> list[tuple[Version, Version]]:
-    """The copies that are in the right order. A target that `inserts` can get a version below newer ones."""
+    """Pair versions with their existing copies, stopping at the first copy that is out of order. `inserts` means that
+    the target can insert a version below newer versions."""
     by_id = {one.version_id: one for one in target}
     copies = {
         version: copy
@@ -124,12 +135,16 @@ def _is_copy(version: Version, identity: Identity, copy: Version, copied: Mappin
     if not _has_date(copy, identity.date_ms):
         return False
     if version.encryption and copy.encryption == "" and UNENCRYPTED not in copied.get(mark_of_losses(mark), ""):
-        return False  # this cluster has encrypted the version in place
+        return False  # this cluster has encrypted the version in place since it was copied
     return copy.etag == version.etag or copied.get(mark) == mark_of_source(version)
 
 
 def _has_date(copy: Version, date_ms: int) -> bool:
-    """A version that MinIO does not list is known only by HEAD, which shows whole seconds, and no date of a marker."""
+    """Return whether a copy has the given date.
+
+    A version that MinIO does not list is known only from a HEAD request, which returns whole seconds, and no date for a
+    delete marker.
+    """
     return copy.modified_ms in (date_ms, None) or (
         copy.modified.endswith("GMT") and copy.modified_ms == date_ms // 1000 * 1000
     )

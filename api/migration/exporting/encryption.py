@@ -1,5 +1,8 @@
-"""Chooses the encryption of copies. A store may ignore a request for encryption, so each kind is tried with one byte of
-an upload that is then aborted. No content is sent before the target has confirmed its encryption."""
+"""Chooses how the target encrypts the copies.
+
+A store may silently ignore a request for encryption. So each encryption mode is tested first with a one-byte multipart
+upload, which is then aborted. No content is sent before the target has confirmed that it encrypts.
+"""
 
 import threading
 from collections.abc import Collection, Mapping
@@ -16,15 +19,15 @@ _TRIED_KEY = "trilith-export-trial"
 
 
 def key_name(arn: str) -> str:
-    """The name of a named key. Each store has its own form of the ARN."""
+    """Return the name of a KMS key, given its ARN. The ARN format differs between stores."""
     return arn.replace("/", ":").rpartition(":")[2]
 
 
 class Encryption:
-    """The encryption in one bucket of the target. Thread-safe.
+    """Chooses the encryption headers for copies in one bucket of the target. Thread-safe.
 
-    `allows_plain` sends objects in plain text if the target cannot encrypt. `restricted_keys` names the keys that not
-    all users may use here, if the target cannot restrict a key.
+    With `allows_plain`, objects are sent unencrypted if the target cannot encrypt. `restricted_keys` lists the KMS keys
+    that only some users may use in this cluster, if the target cannot enforce such a restriction.
     """
 
     def __init__(self, bucket: str, restricted_keys: Collection[str], *, allows_plain: bool) -> None:
@@ -37,14 +40,21 @@ class Encryption:
         self._lock = threading.Lock()
 
     def choose(self, target: S3Client, own: Mapping[str, str]) -> tuple[dict[str, str], list[str]]:
-        """The headers that encrypt the copy of an object with the headers `own`, and what the copy then lacks. Raises
-        Refused (CannotEncrypt, RestrictedKey) and the errors of the target."""
+        """Return the encryption headers for the copy of an object with the headers `own`, and the features that the
+        copy then lacks.
+
+        Raises Refused (CannotEncrypt) if the target cannot encrypt, Refused (RestrictedKey) if only some users may use
+        the object's key, and the errors of the target.
+        """
         if not (mode := own.get(SSE, "")):
             return {}, []
         name = "" if (name := key_name(own.get(KEY_ID, ""))) == DEFAULT_KEY else name
         if name in self._restricted_keys:
-            message = f"only some users may use its key {name}, and MinIO has no such limit"
-            raise Refused("RestrictedKey", f"{message}; `trilith kms set {name} --for '*'` gives the limit up")
+            message = f"the object's encryption key {name} is restricted to some users, and MinIO cannot enforce that"
+            raise Refused(
+                "RestrictedKey",
+                f"{message}; to export the object, lift the restriction with `trilith kms set {name} --for '*'`",
+            )
         refusal = ""
         for choice in dict.fromkeys([(mode, name), (mode, ""), ("AES256", "")]):
             if not (refusal := self._refusal(target, choice)):
@@ -52,7 +62,10 @@ class Encryption:
                 return _headers(*choice), [] if choice == (mode, name) else [lost]
         if self._allows_plain:
             return {}, [UNENCRYPTED]
-        raise Refused("CannotEncrypt", f"the target does not encrypt ({refusal}); --unencrypted sends it in plain text")
+        raise Refused(
+            "CannotEncrypt",
+            f"the target cannot encrypt the object ({refusal}); pass --unencrypted to store it unencrypted",
+        )
 
     def _refusal(self, target: S3Client, choice: tuple[str, str]) -> str:
         with self._lock:
@@ -72,7 +85,7 @@ class Encryption:
             response.body()
         finally:
             target.call("DELETE", self._path, query=upload).body()
-        return "" if response.headers.get(SSE) == headers[SSE] else "it ignores the request"
+        return "" if response.headers.get(SSE) == headers[SSE] else "it ignores the encryption headers"
 
 
 def _headers(mode: str, name: str) -> dict[str, str]:

@@ -1,11 +1,13 @@
-"""Decides what the users, groups, policies and keys of this cluster become in MinIO. Pure, except `read_identities`.
+"""Translates this cluster's users, groups, policies and access keys for MinIO. Only `read_identities` does I/O.
 
-Nobody gets more permissions than here. What cannot be equal or narrower is left out, and named in `Plan.lost`.
+Nobody gets more permissions in MinIO than in this cluster. Anything that cannot be expressed with equal or fewer
+permissions is omitted, and listed in `Plan.lost`.
 
-* An inline policy becomes a policy with the name of its holder in front.
-* What limits a user from outside the user's own policies becomes the policy `user-NAME-limits`: the Deny statements of
-  bucket policies, the buckets of other accounts, and a disabled group.
-* A user of MinIO is also an access key. A user without a usable key of the same name gets a secret that nobody has.
+* An inline policy becomes a standalone policy, whose name is prefixed with the name of its user or group.
+* Restrictions from outside a user's own policies become the policy `user-NAME-limits`. They come from the Deny
+  statements of bucket policies, from the buckets of other accounts, and from a disabled group.
+* In MinIO, a user's name is also an access key. A user who has no usable access key of that name gets a secret key that
+  nobody knows.
 """
 
 import hmac
@@ -38,7 +40,8 @@ _ANY_ACCOUNT = "000000000000"
 
 
 class Identities(NamedTuple):
-    """What only a host of the cluster can read. `restricted_keys` names the keys that not everybody may use."""
+    """The data for an export that can only be read on a host of the cluster. `restricted_keys` lists the KMS keys that
+    only some users may use."""
 
     declaration: Declaration
     restricted_keys: frozenset[str]
@@ -46,7 +49,11 @@ class Identities(NamedTuple):
 
 
 async def read_identities(site: Site) -> Identities:
-    """Raises Refused (LevelTooLow), Unavailable."""
+    """Read the users with their secret keys, the restricted KMS keys, and the list of items that the takeover left out.
+
+    Raises Refused (LevelTooLow) if the cluster's feature level is too low, and Unavailable if the metadata cannot be
+    read.
+    """
     restricted, after, more = set[str](), "", True
     while more:
         page = await site.read(ListNamedKeys(after))
@@ -58,8 +65,11 @@ async def read_identities(site: Site) -> Identities:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The state that MinIO is to have, and a line for each thing that this state lacks. `denying` names the
-    policies in MinIO's dialect that have a Deny."""
+    """The IAM state that the export should create in MinIO.
+
+    `lost` has a report line for each item that is omitted. `denying` lists the policies that were written for MinIO and
+    contain a Deny.
+    """
 
     wanted: Export
     lost: list[str]
@@ -67,7 +77,11 @@ class Plan:
 
 
 def plan_identities(declaration: Declaration, root_user: str, seed: str) -> Plan:
-    """`root_user` is the name of MinIO's root user. `seed` is a secret, from which the unknown secrets are derived."""
+    """Plan the users, groups, policies and keys to create in MinIO.
+
+    `root_user` is the name of MinIO's root user. `seed` is a secret from which unguessable secret keys are derived for
+    users who have no usable key.
+    """
     return _Planner(declaration, root_user, seed).run()
 
 
@@ -110,22 +124,23 @@ class _Planner:
     def _is_exported(self, kind: str, name: str, table: GroupTable) -> bool:
         why = ""
         if is_stand_in(name):
-            why = "it stands for a user or group of LDAP or OpenID Connect"
+            why = "it represents an external user or group from LDAP or OpenID Connect"
         elif "/" in name or (isinstance(table, UserTable) and table.account not in (None, "", name)):
-            why = "it is inside the account of another user, and MinIO has one account"
+            why = "it belongs to another user's account, and MinIO has only one account"
         elif isinstance(table, UserTable) and table.boundary:
-            why = "MinIO has no permissions boundaries"
+            why = "MinIO does not support permissions boundaries"
         elif table.path == OF_ROOT and (table.inline or table.rights or table.policies != ["ClusterAdministrator"]):
-            why = "it stands for a key of the root user, but has other policies"
+            why = "it represents an access key of the root user, but its policies have been changed"
         elif kind == "user" and name == self._root_user:
-            why = "the root user of the target has this name"
+            why = "the target's root user has the same name"
         self._lost += [f"{kind} {name}: {why}"] if why else []
         return not why
 
     # ---- policies
 
     def _add_policy(self, name: str, translation: Translation) -> tuple[str, ...]:
-        """Returns the names to attach, which are none for a policy without statements."""
+        """Add a policy to the plan, and return the policy names to attach. The result is empty if the policy has no
+        statements."""
         self._lost += (f"in policy {name}: {what}" for what in translation.lost)
         self._policies[name] = translation
         return (name,) if translation.statements else ()
@@ -157,7 +172,10 @@ class _Planner:
     def _user_policies(self, name: str, user: UserTable, of_groups: Mapping[str, tuple[str, ...]]) -> tuple[str, ...]:
         names = self._policies_of("user", name, user)
         if user.account == name:
-            self._lost.append(f"user {name}: the right to create buckets and users, because MinIO has one account")
+            self._lost.append(
+                f"user {name}: the permission to create buckets and users is left out, "
+                "because MinIO has only one account"
+            )
             own = self._resources({name})
             statements = [{"Effect": "Allow", "Action": ["s3:*"], "Resource": own}] if own else []
             names += self._add_generated(f"user-{name}-buckets", Translation(statements))
@@ -168,16 +186,22 @@ class _Planner:
         if any(one.denies_versions for one in held) and any(
             _may_delete_versions(one) for one in held if not one.denies_versions
         ):
-            self._lost.append(f"user {name}: deleting versions where one of its policies allows only deleting objects")
+            self._lost.append(
+                f"user {name}: the permission to delete versions is left out where one of the user's policies allows "
+                "deleting only objects"
+            )
         return names + self._add_generated(f"user-{name}-limits", self._limits(name, user))
 
     def _limits(self, name: str, user: UserTable) -> Translation:
         declared, limits = self._declared, Translation()
         groups = [declared.group[group] for group in user.groups or ()]
-        if any(DISABLED_GROUP in (group.inline or {}) for group in groups):  # older releases only skip such a group
+        # Old MinIO releases ignore a disabled group.
+        if any(DISABLED_GROUP in (group.inline or {}) for group in groups):
             return Translation([*DENY_ALL])
         if any(map(is_stand_in, user.groups or ())):
-            return Translation([*DENY_ALL], ["all rights, because the user is in a group that is left out"])
+            return Translation(
+                [*DENY_ALL], ["all permissions are left out, because the user is in a group that is not exported"]
+            )
         others = {bucket.owner for bucket in declared.bucket.values() if bucket.owner}
         if others and user.account != name:
             limits.statements.append({"Effect": "Deny", "Action": ["s3:*"], "Resource": self._resources(others)})
@@ -186,7 +210,7 @@ class _Planner:
                 text = str(table.policy).replace("${account}", _ANY_ACCOUNT)
                 found = denials_for(name, text, bucket, self._versioned)
                 limits.statements += found.statements
-                limits.lost += (f"from the bucket {bucket}, {what}" for what in found.lost)
+                limits.lost += (f"from the policy of bucket {bucket}: {what}" for what in found.lost)
         return limits
 
     def _resources(self, owners: Collection[str]) -> list[str]:
@@ -201,7 +225,8 @@ class _Planner:
         if key is not None and key.user == name and key.secret and not _has_expired(key):
             if key.policy or key.rights or key.expires not in (None, "none"):
                 self._lost.append(
-                    f"key {name}: a key with the name of its user has neither a policy nor an end in MinIO"
+                    f"key {name}: it has the same name as its user, and MinIO allows neither a policy nor an expiry "
+                    "on such a key"
                 )
             elif is_disabled or key.active is not False:
                 secret = str(key.secret)
@@ -217,7 +242,11 @@ class _Planner:
                 self._lost += (f"in the policy of key {name}: {what}" for what in found.lost)
                 policy = document_of(found.statements or DENY_ALL[:1])
             if not key.secret or name in users:
-                why = "a user has the same name" if key.secret else "its secret cannot be decrypted"
+                why = (
+                    "a user has the same name as this access key"
+                    if key.secret
+                    else "its secret key cannot be decrypted"
+                )
                 self._lost.append(f"key {name}: {why}")
                 continue
             label, description = name_and_description(key.description or "")

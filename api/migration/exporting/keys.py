@@ -1,4 +1,5 @@
-"""Changes the versions of one key at the target, or enters the key in the report with the reason."""
+"""Sends, updates and removes the versions of one key at the target. A key that fails is added to the report with the
+reason."""
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
@@ -32,18 +33,20 @@ _QUIET: dict[Kind, dict[str, str]] = {
     "trilith": {QUIET: "true"},
     "plain": {},
 }
-"""The headers that suppress the event of a change, because this cluster has sent that event already."""
+"""The headers that suppress the target's event notification for a change. This cluster has already sent that event."""
 
 _LOCAL_CLASSES = ("STANDARD", "REDUCED_REDUNDANCY")
-"""Any other storage class of MinIO is a remote tier."""
+"""The storage classes that MinIO keeps on its own drives. Any other class is a remote tier."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeySender:
-    """Works on the keys of one bucket. Thread-safe. Its methods raise the errors that additional keys would get too.
+    """Applies an export's changes to the keys of one bucket. Thread-safe.
 
-    `versioned` means that the bucket in this cluster has or had versioning. `has_lock` means that both stores have
-    object lock in the bucket. With `deletes`, a lock at the target is weakened if this cluster has a weaker one.
+    The methods report errors that affect a single key, and raise errors that would affect other keys too.
+
+    `versioned` means that the bucket in this cluster has or had versioning. `has_lock` means that the bucket has object
+    lock in both stores. With `deletes`, a lock at the target is weakened if the lock in this cluster is weaker.
     """
 
     bucket: str
@@ -59,7 +62,7 @@ class KeySender:
     losses: TakeoverLosses
 
     def send(self, key: str, listed: KeyDifference, stores: Stores) -> None:
-        """Send the missing versions of a key in their order. After a failure, no newer version is sent."""
+        """Send the missing versions of a key, oldest first. If a version fails, the newer versions are not sent."""
 
         def attempt(is_repeated: bool) -> None:
             difference = self._look_again(key, stores) if is_repeated else listed
@@ -71,33 +74,37 @@ class KeySender:
         self._retry(key, stores, attempt)
 
     def remove(self, copies: Versions, stores: Stores) -> None:
-        """Remove versions that this cluster does not have, the oldest first, so that no deleted object reappears.
+        """Remove versions that exist only at the target. The oldest is removed first, so that no deleted object
+        reappears.
 
-        A version stays if no takeover or import can have copied it, because the target then has the only copy.
+        A version is kept if a takeover or import cannot have copied it, because the target then has the only copy.
         """
 
         def attempt(copy: Version, _: bool) -> None:
             with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):
                 if not copy.marker:
                     if self.losses.may_have(self.bucket, copy.key, copy.modified_ms or 0):
-                        raise Refused("OnlyCopy", "the takeover may have left it out, so only you can remove it")
+                        raise Refused(
+                            "OnlyCopy",
+                            "the takeover may not have copied this version; remove it manually if you do not need it",
+                        )
                     self._release(copy, stores)
                 self._delete(copy, stores)
                 self.report.add_deleted()
 
         stays = False
         for copy in copies:
-            if not (stays and copy.marker):  # the marker hides a version that stays
+            if not (stays and copy.marker):  # keep a delete marker that hides a kept version
                 name = f"{copy.key} version {copy.version_id}"
-                stays |= not self._retry(name, stores, partial(attempt, copy), "it stays at the target: ")
+                stays |= not self._retry(name, stores, partial(attempt, copy), "not removed from the target: ")
 
     def update(self, version: Version, copy: Version, stores: Stores, *, tags: bool) -> None:
-        """Give a copy the lock of its original, and with `tags` also the tags."""
+        """Update the retention and legal hold of a copy to match its original. With `tags`, also update its tags."""
         source, target = stores.source, stores.target
         path, which = path_of(self.bucket, copy.key), {"versionId": copy.version_id}
 
         def attempt(_: bool) -> None:
-            with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # deleted after it was listed
+            with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # the version was deleted after the listing
                 change()
 
         def change() -> None:
@@ -110,7 +117,7 @@ class KeySender:
             if (self.has_lock and self._update_lock(version, copy, stores)) or other is not None:
                 self.report.add_retagged()
 
-        self._retry(copy.key, stores, attempt, "its tags or lock: ")
+        self._retry(copy.key, stores, attempt, "cannot update its tags or object lock: ")
 
     def _update_lock(self, version: Version, copy: Version, stores: Stores) -> bool:
         target, quiet = stores.target, _QUIET[self.kind]
@@ -124,14 +131,15 @@ class KeySender:
             return True
         if not self.deletes:
             raise Refused(
-                "ObjectLocked", f"the version {copy.version_id} has a stronger lock at the target; see --delete"
+                "ObjectLocked",
+                f"version {copy.version_id} has a stronger object lock at the target; pass --delete to weaken it",
             )
         document = write_retention(wanted.retention) if wanted.retention else xml.document("Retention", [])
         put_document(target, path, which | {"retention": ""}, document, quiet | {BYPASS: "true"})
         return True
 
     def _retry(self, name: str, stores: Stores, attempt: Callable[[bool], None], about: str = "") -> bool:
-        """Returns whether an attempt has succeeded."""
+        """Call `attempt` with retries, and return whether it succeeded. A failure is added to the report."""
         if (error := final_error(self.bucket, stores, attempt)) is not None:
             message = seen_from_here(error.message) if error.code == "ChecksumMismatch" else error.message
             self.report.add_failed(f"{self.bucket}/{name}", f"{error.code}: {about}{message}")
@@ -144,8 +152,10 @@ class KeySender:
         return differ(source, target, self.record.copies(self.bucket, key), self.kind, versioned=self.versioned)
 
     def _make_room(self, version: Version, identity: Identity, before: Version, stores: Stores) -> None:
-        """Delete the version that has the needed id, unless the write replaces it. First make sure that the new version
-        can be read and encrypted."""
+        """Delete the target's version `before` so that its id can be reused, unless the write overwrites it anyway.
+
+        Before the deletion, check that the new version can be read and encrypted.
+        """
         is_other = (before.modified_ms, before.etag) != (identity.date_ms, version.etag)
         if (
             identity.version_id == NULL
@@ -189,16 +199,25 @@ class KeySender:
         self.report.add_copied(version.size, read_twice=False)
 
     def _release(self, copy: Version, stores: Stores) -> None:
-        """Lift the hold of a version that is to be removed. Raises Refused (OnlyCopy, ObjectLocked)."""
+        """Prepare a version at the target for removal, by lifting its legal hold.
+
+        Raises Refused (OnlyCopy) if no import can have copied the version, and Refused (ObjectLocked) if the hold
+        cannot be lifted.
+        """
         path, which = path_of(self.bucket, copy.key), self._which(copy)
         try:
             shown = stores.target.headers("HEAD", path, query=which)
         except Refused as error:
             if error.code == "Http400":
-                raise Refused("OnlyCopy", "it is encrypted with a client's key, so no import has copied it") from error
+                raise Refused(
+                    "OnlyCopy",
+                    "this version is encrypted with a client's key (SSE-C), so no import has copied it to Trilith",
+                ) from error
             raise
         if self.kind == "minio" and shown.get(STORAGE_CLASS, "STANDARD") not in _LOCAL_CLASSES:
-            raise Refused("OnlyCopy", "it is in a remote tier, so no takeover has copied it")
+            raise Refused(
+                "OnlyCopy", "this version is stored in a remote tier, so the takeover has not copied it to Trilith"
+            )
         if lock_in(shown).hold:
             put_document(stores.target, path, which | {"legal-hold": ""}, write_hold(hold=False), _QUIET[self.kind])
 
@@ -216,15 +235,17 @@ class KeySender:
             self.record.remove(self.bucket, copy.key, mark, source)
 
     def _which(self, copy: Version) -> dict[str, str]:
-        """A plain store without versioning may not know the id `null`."""
+        """Return the query parameters that select a version at the target. They are empty for an unversioned generic S3
+        store, which may not accept the id `null`."""
         is_current = self.kind == "plain" and not self.versioned and copy.version_id == NULL
         return {} if is_current else {"versionId": copy.version_id}
 
 
 def _minio_headers(version: Version, identity: Identity, *, versioned: bool) -> dict[str, str]:
-    """The headers with which MinIO's own replication gives a version its id, date and ETag."""
+    """Return the headers that set a version's id, date and ETag in MinIO. MinIO's own replication uses the same
+    headers."""
     headers = {"x-minio-source-mtime": f"{iso_time(identity.date_ms)[:-1]}{identity.nanoseconds:06}Z"}
-    if versioned or "-" in version.etag:  # older releases begin an upload with a given ETag only if it names an id
+    if versioned or "-" in version.etag:  # old MinIO releases need an id to start an upload with a given ETag
         headers[VERSION_ID] = identity.version_id
     if version.marker:
         return headers | {"x-minio-source-deletemarker": "true"}
@@ -232,10 +253,12 @@ def _minio_headers(version: Version, identity: Identity, *, versioned: bool) -> 
 
 
 def _lifted(deletes: bool) -> bool | None:
-    """The `hold` with which `raise_lock` lifts a hold, or leaves it."""
+    """Return the `hold` value for `raise_lock`: False (lift the legal hold) with `deletes`, otherwise None (keep
+    it)."""
     return False if deletes else None
 
 
 def _in_seconds(lock: Lock) -> object:
-    """Some stores keep only the whole seconds of a retention."""
+    """Return a comparable form of a lock, with the retention rounded down to whole seconds. Some stores keep only whole
+    seconds."""
     return lock.hold, lock.retention and (lock.retention.mode, lock.retention.until_ms // 1000)

@@ -1,18 +1,18 @@
-"""Rewrites policies so that they allow no more in MinIO than they do here. Pure.
+"""Rewrites policies so that they allow no more in MinIO than in this cluster. Does no I/O.
 
-A policy that was written for MinIO is exported as it was given. Any other policy may have parts that MinIO does not
-know, or to which MinIO gives a wider meaning. Such a part of an Allow statement is left out, so the statement allows
-less. Such a part of a Deny statement is replaced by a wider one, so the statement denies more. `Translation.lost`
-names each of these parts. The translation handles these differences:
+A policy that was written for MinIO is exported unchanged. Any other policy may have parts that MinIO does not support,
+or interprets more broadly. In an Allow statement, such a part is omitted, so the statement allows less. In a Deny
+statement, such a part is widened, so the statement denies more. `Translation.lost` lists each of these parts. The
+translation handles these differences:
 
 * In MinIO, the resource `BUCKET/*` also covers the bucket itself. So actions on buckets and actions on objects get
   separate statements, each with only the resources of its kind.
-* In MinIO, an action on objects also covers their versions. That matters only in buckets that have versions.
-* MinIO knows fewer condition keys, and takes the client's address from a header that every client may send.
-* MinIO applies a bucket policy only to anonymous requests. So the Deny statements of a bucket policy are also added
-  to the policy of each user to whom they may apply.
+* In MinIO, an action on objects also covers their versions. That matters only in versioned buckets.
+* MinIO supports fewer condition keys, and reads the client's address from a header that any client can send.
+* MinIO applies a bucket policy only to anonymous requests. So the Deny statements of a bucket policy are also added to
+  the policy of each user to whom they may apply.
 
-The actions and their condition keys are those that MinIO's releases of 2023-08 and 2025-01 both accept.
+The translation uses only the actions and condition keys that MinIO's releases of 2023-08 and 2025-01 both accept.
 """
 
 import json
@@ -60,8 +60,8 @@ _CONDITIONS = {
     "aws:SecureTransport": ("Bool",),
     "aws:CurrentTime": _DATES,
 }
-"""The condition keys that mean the same in MinIO, with their operators. The keys that begin with `s3:` exist only in
-requests that list a bucket."""
+"""The condition keys that have the same meaning in MinIO, with their supported operators. The keys that begin with
+`s3:` exist only in requests that list a bucket."""
 
 _ADMINISTRATOR: list[Json] = [
     {"Effect": "Allow", "Action": ["admin:*"]},
@@ -73,8 +73,11 @@ _WHOLE_BUCKET = re.compile(rf"({ARN}[^/]+)/\*+")
 
 @dataclass(slots=True)
 class Translation:
-    """Statements for MinIO. `denies_versions` means that a Deny of deleting versions was added, which also overrides
-    the other policies of a user."""
+    """The statements of a policy, translated for MinIO.
+
+    `lost` describes the parts that could not be translated exactly. `denies_versions` means that a Deny of
+    `s3:DeleteObjectVersion` was added, which also overrides the user's other policies.
+    """
 
     statements: list[Json] = field(default_factory=list)
     lost: list[str] = field(default_factory=list)
@@ -82,12 +85,13 @@ class Translation:
 
 
 def document_of(statements: list[Json]) -> Json:
-    """The policy with these statements."""
+    """Return a policy document with these statements."""
     return {"Version": "2012-10-17", "Statement": statements}
 
 
 def meaning_of(document: object) -> object:
-    """A value that is equal for two spellings of a policy, such as ours and the one that MinIO returns."""
+    """Return a normalized form of a policy, so that equivalent documents compare equal. MinIO returns a policy in a
+    different form than the export sent."""
     if isinstance(document, dict):
         parts = ((name, value) for name, value in document.items() if value and name not in ("Sid", "Id", "ID"))
         return frozenset((name, frozenset(map(meaning_of, listed(value)))) for name, value in parts)
@@ -95,7 +99,8 @@ def meaning_of(document: object) -> object:
 
 
 def for_identity(text: str, versioned: Collection[str]) -> Translation:
-    """Translate a policy of a user, a group or a key. `versioned` names the buckets that have or had versioning."""
+    """Translate the policy of a user, group or access key for MinIO. `versioned` lists the buckets that have or had
+    versioning."""
     document = json.loads(text)
     statements = listed(document["Statement"])
     if DIALECT in document:
@@ -106,7 +111,8 @@ def for_identity(text: str, versioned: Collection[str]) -> Translation:
 
 
 def for_anonymous(text: str, bucket: str, *, is_versioned: bool, is_blocked: bool) -> Translation:
-    """Translate a bucket policy. `is_blocked` means that another setting keeps anonymous requests out."""
+    """Translate a bucket policy for MinIO, which applies it only to anonymous requests. `is_blocked` means that another
+    bucket setting blocks anonymous access."""
     document, statements, lost = _bucket_policy(text, bucket), [], []
     for one in listed(document["Statement"]):
         kinds, rest = _principal_types(one)
@@ -114,13 +120,17 @@ def for_anonymous(text: str, bucket: str, *, is_versioned: bool, is_blocked: boo
         if (is_for_all or "*" in _principals(one)) and (kinds is None or "Anonymous" in kinds):
             statements += [] if is_blocked else [rest]
         elif one["Effect"] == "Allow":
-            lost.append("what it allows to single users, because MinIO applies it only to anonymous requests")
+            lost.append(
+                "grants to individual users are left out, because MinIO applies a bucket policy only to anonymous "
+                "requests"
+            )
     found = _Translator(document, statements, [bucket] if is_versioned else [], is_anonymous=True).run()
     return Translation([one | {"Principal": {"AWS": ["*"]}} for one in found.statements], lost + found.lost)
 
 
 def denials_for(user: str, text: str, bucket: str, versioned: Collection[str]) -> Translation:
-    """The Deny statements of a bucket policy that may apply to a user, as statements of that user."""
+    """Return the Deny statements of a bucket policy that may apply to `user`, translated into statements for that
+    user's own policy."""
     document, statements = _bucket_policy(text, bucket), []
     for one in listed(document["Statement"]):
         kinds, rest = _principal_types(one)
@@ -133,7 +143,7 @@ def denials_for(user: str, text: str, bucket: str, versioned: Collection[str]) -
 
 
 def denies_users(text: str, bucket: str) -> bool:
-    """Whether a bucket policy has a Deny that is not only about anonymous requests."""
+    """Return whether a bucket policy has a Deny that is not limited to anonymous requests."""
     statements = listed(_bucket_policy(text, bucket)["Statement"])
     return any(one["Effect"] == "Deny" and _principal_types(one)[0] != ["Anonymous"] for one in statements)
 
@@ -149,7 +159,8 @@ def _principals(statement: Json, element: str = "Principal") -> list[str]:
 
 
 def _principal_types(statement: Json) -> tuple[list[str] | None, Json]:
-    """The values to which a statement limits `aws:PrincipalType`, and the statement without that condition."""
+    """Return the values of a statement's `aws:PrincipalType` condition (None if it has none), and the statement without
+    that condition."""
     conditions = {operator: dict(keys) for operator, keys in statement.get("Condition", {}).items()}
     kinds = conditions.get("StringEquals", {}).pop("aws:PrincipalType", None)
     rest = statement | {"Condition": {operator: keys for operator, keys in conditions.items() if keys}}
@@ -157,7 +168,8 @@ def _principal_types(statement: Json) -> tuple[list[str] | None, Json]:
 
 
 def _without_administration(statement: Json) -> Json:
-    """In MinIO alone, an Allow with NotAction also allows administration."""
+    """Exclude admin and KMS actions from an Allow with NotAction. MinIO, unlike this cluster, would otherwise allow
+    them."""
     if statement["Effect"] != "Allow" or "NotAction" not in statement:
         return statement
     return statement | {"NotAction": [*dict.fromkeys([*listed(statement["NotAction"]), "admin:*", "kms:*"])]}
@@ -169,14 +181,17 @@ def _administers(statement: Json) -> bool:
 
 
 def _covered(statement: Json) -> set[str]:
-    """The actions of this cluster that the statement's `Action` matches, or that its `NotAction` does not match."""
+    """Return the actions of this cluster that the statement's `Action` matches, or that its `NotAction` does not
+    match."""
     matched = set[str]().union(*map(actions_of, listed(statement.get("Action") or statement.get("NotAction"))))
     return matched if "Action" in statement else ACTIONS.keys() - matched
 
 
 def _denied_by_keys(statement: Json) -> set[str]:
-    """The actions on objects that a Deny of KMS actions prevents. For example, a client that may not call `kms:Decrypt`
-    cannot read an object that is encrypted with a named key."""
+    """Return the S3 actions that a statement prevents indirectly, by denying KMS actions.
+
+    For example, a client that may not call `kms:Decrypt` cannot read an object that is encrypted with a named key.
+    """
     named = _covered(statement) if "Action" in statement else set()
     return {action for use, action in _USES_OF_KEYS.items() if use in named}
 
@@ -187,7 +202,8 @@ def _s3_resources(statement: Json) -> list[str]:
 
 
 class _Translator:
-    """Translates the `statements` of one policy `document`. `versioned` names the buckets that have or had versioning.
+    """Translates the `statements` of one policy `document` for MinIO. `versioned` lists the buckets that have or had
+    versioning.
 
     If MinIO cannot express the resources of a Deny statement, that statement gets the resources in `everything`.
     """
@@ -216,17 +232,20 @@ class _Translator:
     def _allow(self, statement: Json) -> Iterator[Json]:
         lose, covered = self._result.lost.append, _covered(statement)
         if any(one.startswith(("iam:", "trilith:")) for one in covered):
-            lose("its actions of IAM and of Trilith")
+            lose("IAM actions and Trilith-specific actions are left out")
         conditions, unknown = self._conditions(statement)
         unknown += ["NotResource"] if "NotResource" in statement else []
         if unknown and covered & _ACTIONS:
-            lose(f"an Allow with {unknown[0]}")
+            lose(f"an Allow statement with {unknown[0]} is left out")
         actions = set() if unknown else covered & _ACTIONS
         resources = [one for one in _s3_resources(statement) if not self._unknown_variable.search(one)]
         for resource in sorted({*_s3_resources(statement)} - {*resources}):
-            lose(f"the resource {resource}, for its variable")
+            lose(f"the resource {resource} is left out, because it has a policy variable that cannot be translated")
         if _is_about_listings(conditions) and actions - _LISTINGS:
-            lose(f"{_some(actions - _LISTINGS)} with a condition on the listing")
+            lose(
+                f"{_some(actions - _LISTINGS)}: left out, because the statement has a condition that applies only to "
+                "listings"
+            )
             actions &= _LISTINGS
         buckets = [whole[1] for one in resources if (whole := _WHOLE_BUCKET.fullmatch(one))]
         if actions == _ACTIONS and resources and self._allows(statement, _ACTIONS, buckets):
@@ -238,10 +257,15 @@ class _Translator:
     def _allow_without_versions(
         self, statement: Json, actions: set[str], resources: list[str], conditions: Json
     ) -> Iterator[Json]:
-        """Yield statements that allow the actions. In MinIO, an action on an object also covers its older versions. So
-        where the original policy does not allow the action on versions, a condition or a Deny excludes them."""
+        """Yield statements that allow the actions, without extending them to older versions.
+
+        In MinIO, an action on an object also covers its older versions. So if the original policy does not allow the
+        action on versions, a condition or a Deny excludes the versions.
+        """
         if "s3:GetObjectVersion" in actions and not self._allows(statement, {"s3:GetObject"}, resources):
-            self._result.lost.append("s3:GetObjectVersion without s3:GetObject")
+            self._result.lost.append(
+                "s3:GetObjectVersion is left out, because the policy does not also allow s3:GetObject"
+            )
             actions = actions - {"s3:GetObjectVersion"}
         wider = {
             one for one in actions & ON_VERSIONS.keys() if not self._allows(statement, {ON_VERSIONS[one]}, resources)
@@ -252,15 +276,16 @@ class _Translator:
         if not versioned:
             return
         if "s3:DeleteObject" in wider and not self._is_anonymous:
-            wider.remove("s3:DeleteObject")  # a condition would not see the versions in a request for many objects
+            wider.remove("s3:DeleteObject")  # a condition cannot check the version ids in a DeleteObjects request
             self._result.denies_versions = True
             yield _statement("Deny", {"s3:DeleteObjectVersion"}, versioned, {})
         if actions - wider:
             yield _statement("Allow", actions - wider, versioned, conditions)
         for action in sorted(wider & {"s3:DeleteObject", "s3:ListBucket"}):
             self._result.lost.append(
-                f"{action} in buckets with versions, because in MinIO it includes {ON_VERSIONS[action]}. If you "
-                f"accept that, allow both here, or allow {action} in MinIO after the last export"
+                f"{action} is left out for versioned buckets, because in MinIO it includes {ON_VERSIONS[action]}. If "
+                f"you accept that, allow both actions in this cluster, or allow {action} in MinIO after the last "
+                "export"
             )
         if current := wider - {"s3:DeleteObject", "s3:ListBucket"}:
             yield _statement("Allow", current, versioned, _with_version(conditions, "StringEquals"))
@@ -270,16 +295,16 @@ class _Translator:
         conditions, unknown = self._conditions(statement)
         if "NotResource" in statement or any(map(self._unknown_variable.search, resources)):
             resources = self._everything
-            unknown.append("NotResource" if "NotResource" in statement else "a variable")
+            unknown.append("NotResource" if "NotResource" in statement else "a policy variable")
         actions = covered & _ACTIONS
         if on_keys := _denied_by_keys(statement) - actions:
-            lose(f"{_some(on_keys)}, because MinIO cannot deny the use of a named key")
+            lose(f"{_some(on_keys)}: denied entirely, because MinIO cannot deny the use of a named encryption key")
             yield _statement("Deny", on_keys, self._everything, {})
         if _is_about_listings(conditions) and actions - _LISTINGS:
             conditions = {}
-            unknown.append("a condition on the listing")
+            unknown.append("a condition that applies only to listings")
         if unknown and actions:
-            lose(f"{unknown[0]} in a Deny, which therefore denies more")
+            lose(f"a Deny statement with {unknown[0]} cannot be translated exactly, so it denies more in MinIO")
         is_general = "*" in listed(statement.get("Resource")) or "NotResource" in statement
         if (
             is_general
@@ -288,23 +313,28 @@ class _Translator:
         ):
             yield DENY_ALL[1]
         for some, patterns in _by_type(actions, resources):
-            # MinIO matches a request for a bucket as `BUCKET/`.
+            # MinIO matches a bucket-level request against the resource `BUCKET/`, with a trailing slash.
             more = [f"{one}/" for one in patterns if "/" not in one and re.search(r"[*?]", one.rstrip("*"))]
             if all(ACTIONS[one] == "object" for one in some):
                 more = []
             yield _statement("Deny", some, patterns + more, conditions)
-            # MinIO decides about a version by the action on its object.
+            # MinIO authorizes a request for a version with the action for the object, so that action must be denied
+            # too.
             hidden = {old for old, new in ON_VERSIONS.items() if new in some and old not in some}
             versioned = [one for one in patterns if self._has_versions(one)]
             whole = hidden & ({"s3:ListBucket", "s3:DeleteObject"} if self._is_anonymous else {"s3:ListBucket"})
             if whole and versioned:
-                lose(f"{_some(whole)} in buckets with versions, because a Deny covers those versions")
+                lose(
+                    f"{_some(whole)}: denied in versioned buckets, because MinIO cannot deny access to their versions "
+                    "separately"
+                )
                 yield _statement("Deny", whole, versioned + more, conditions)
             if (rest := hidden - {"s3:ListBucket", "s3:DeleteObject"}) and versioned:
                 yield _statement("Deny", rest, versioned, _with_version(conditions, "StringNotEquals"))
 
     def _conditions(self, statement: Json) -> tuple[Json, list[str]]:
-        """The conditions that mean the same in MinIO, and the names of the others."""
+        """Return the statement's conditions that have the same meaning in MinIO, and descriptions of the other
+        conditions."""
         kept: Json = {}
         unknown, spellings = [], {key.lower(): key for key in _CONDITIONS}
         for operator, keys in statement.get("Condition", {}).items():
@@ -314,8 +344,9 @@ class _Translator:
                     one if isinstance(one, str) else json.dumps(one)
                     for one in (given if isinstance(given, list) else [given])
                 ]
-                # Where a request lacks a value, one store compares the empty text and the other finds no value.
-                # So a pattern that matches the empty text is kept only if that difference cannot allow more.
+                # If a request lacks a condition value, one store compares against the empty string, and the other
+                # treats the value as absent. So a pattern that matches the empty string is kept only if that difference
+                # cannot allow more.
                 is_safe = key.startswith("s3:") and (statement["Effect"] == "Allow") != ("Not" in operator)
                 is_unsure = not is_safe and any(not one.strip("*") for one in values)
                 if (
@@ -329,8 +360,8 @@ class _Translator:
         return kept, unknown
 
     def _allows(self, beside: Json, actions: Collection[str], resources: list[str]) -> bool:
-        """Whether the original policy allows all the actions on each of the resources. Only statements count that have
-        no condition, or the same condition as the statement `beside`."""
+        """Return whether the original policy allows all the actions on each of the resources. Only statements with no
+        condition, or with the same condition as the statement `beside`, are considered."""
         fitting = [
             _s3_resources(one)
             for one in self._statements
@@ -347,7 +378,8 @@ class _Translator:
 
 
 def _by_type(actions: set[str], resources: list[str]) -> Iterator[tuple[set[str], list[str]]]:
-    """The actions on buckets and those on objects, each with the resources that can match them in this cluster."""
+    """Yield the bucket actions and the object actions as separate groups, each with the resources that can match them
+    in this cluster."""
     on_objects = {one for one in actions if ACTIONS[one] == "object"}
     on_buckets = actions - on_objects - (set() if f"{ARN}*" in resources else {"s3:ListAllMyBuckets"})
     buckets, objects = (
@@ -365,8 +397,11 @@ def _statement(effect: str, actions: set[str], resources: list[str], conditions:
 
 
 def _with_version(conditions: Json, operator: str) -> Json:
-    """Add a condition on the version id. With `StringEquals` it matches requests that name no version, and with
-    `StringNotEquals` those that name one, because MinIO gives the previous the empty text as their version id."""
+    """Return the conditions with an added condition on the version id.
+
+    `StringEquals` matches requests without a version id, which MinIO treats as an empty version id. `StringNotEquals`
+    matches requests that specify a version.
+    """
     return conditions | {operator: conditions.get(operator, {}) | {"s3:versionid": [""]}}
 
 
@@ -375,4 +410,4 @@ def _is_about_listings(conditions: Json) -> bool:
 
 
 def _some(actions: set[str]) -> str:
-    return min(actions) + (" and further actions" if len(actions) > 1 else "")
+    return min(actions) + (" and other actions" if len(actions) > 1 else "")

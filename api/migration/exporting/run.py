@@ -1,8 +1,9 @@
-"""Plans and runs an export. Nothing here prints.
+"""Plans and runs an export. This module prints nothing.
 
-An export first revokes: users, keys and public access, then the buckets that this cluster lacks. In each bucket it
-then removes versions, sends versions, compares both stores again, and sets the settings. The users come last. Each step
-finds its work by comparing the stores, so a repeated export continues an interrupted one.
+An export first revokes access at the target (users, keys and public access), and then removes the buckets that this
+cluster does not have. In each bucket it then removes versions, sends versions, compares both stores again, and applies
+the settings. It creates the users last. Each step finds its work by comparing the stores, so running an export again
+resumes an interrupted export.
 """
 
 import contextlib
@@ -39,22 +40,33 @@ from cluster.errors import Refused, TrilithError
 from cluster.text import plural
 
 _ONLY_ON_A_HOST = (
-    "users, groups, policies and keys: no port reveals secrets, so run the export on a host of the cluster; until then "
-    "the target has its own"
+    "users, groups, policies and keys were not exported, and the target keeps its own. To export them, "
+    "run the export on a host of the cluster, because secret keys cannot be read over the network"
 )
-_ONLY_WITH_ALL = "users, groups, policies and keys are exported only if you name no bucket; the target keeps its own"
-_ONLY_TO_MINIO = "users and keys are exported only to MinIO; for another Trilith, see `trilith export --help`"
-_WITHHELD = "a version is encrypted with a client's key (SSE-C), so only that client can copy it"
-_WEAKER_DENY = "it goes back as it was given, and MinIO applies a Deny neither to attributes nor to lists of versions"
-_IDLE_DENY = "the Deny in its policy does not apply to the users of MinIO, unless they are exported too"
-_OWN_IDS = "the target gives versions its own ids and dates"
+_ONLY_WITH_ALL = (
+    "users, groups, policies and keys are exported only if you do not specify any buckets; the target keeps its own"
+)
+_ONLY_TO_MINIO = (
+    "users and access keys are exported only to MinIO; to copy them to another Trilith cluster, "
+    "see `trilith export --help`"
+)
+_WITHHELD = "a version of this object is encrypted with a client's key (SSE-C), so only that client can copy it"
+_WEAKER_DENY = (
+    "it is exported unchanged, but MinIO does not apply its Deny statements to object attributes or to version listings"
+)
+_IDLE_DENY = "the Deny statements in the bucket policy do not apply to MinIO's users unless you export the users too"
+_OWN_IDS = "the target assigns new ids and dates to the exported versions"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """`buckets` limits the export, which then leaves the users alone. `deletes` removes what this cluster does not
-    have. `allows_plain` is explained in `Encryption`. `identities` reads the users, and is None away from the hosts of
-    the cluster."""
+    """The options of an export.
+
+    * `buckets` limits the export to these buckets. The users are then not exported.
+    * `deletes` removes from the target whatever this cluster does not have.
+    * `allows_plain` sends encrypted objects unencrypted if the target cannot encrypt.
+    * `identities` reads the users. It is None unless the export runs on a host of the cluster.
+    """
 
     buckets: Sequence[str] = ()
     deletes: bool = False
@@ -66,8 +78,11 @@ class Options:
 
 @dataclass(slots=True)
 class BucketPlan(Sizes):
-    """`objects` and `bytes` are still to send. `surplus` counts the versions that only the target has, and
-    `retagged` the equal versions whose listings show other tags."""
+    """What an export of one bucket would do.
+
+    `objects` and `bytes` count what is still to be sent. `surplus` counts the versions that exist only at the target.
+    `retagged` counts the otherwise equal versions whose tags differ in the listings.
+    """
 
     equal: int = 0
     retagged: int = 0
@@ -76,9 +91,14 @@ class BucketPlan(Sizes):
 
 @dataclass(slots=True)
 class Plan:
-    """What an export would do. `surplus_versions` has the versions that only the target has, and `surplus` all else
-    that only the target has. `changed` has the users, groups, policies and keys to create, `left_out` what the target
-    cannot have, and `failed` what cannot be compared or sent."""
+    """What an export would do.
+
+    * `surplus_versions` lists the versions that exist only at the target, and `surplus` everything else that exists
+      only there.
+    * `changed` lists the users, groups, policies and keys to create or replace.
+    * `left_out` lists what the target does not support.
+    * `failed` lists what cannot be compared or sent.
+    """
 
     buckets: list[BucketPlan] = field(default_factory=list)
     surplus_versions: Names = field(default_factory=Names)
@@ -89,14 +109,23 @@ class Plan:
 
 
 class Export(contextlib.ExitStack):
-    """An export with its clients and its record. Its methods raise Refused (NoSuchBucket, NotRoot), and the errors for
-    which `ends_import` is true."""
+    """An export, with its clients and its record of copied versions.
+
+    The methods raise Refused (NoSuchBucket) if a requested bucket does not exist, Refused (NotRoot) if the target's key
+    is not its root key, and the errors for which `ends_import` is true.
+    """
 
     def __init__(self, cluster: Access, target: Access, options: Options) -> None:
-        """Raises Refused (SameStore, ImportRunning) and the errors of both stores."""
+        """Connect to both stores and open the record.
+
+        Raises Refused (SameStore) if the target is this cluster, Refused (ImportRunning) if another process holds the
+        record, and the errors of both stores.
+        """
         super().__init__()
         if cluster.endpoint == target.endpoint:
-            raise Refused("SameStore", f"{target.endpoint} is this cluster itself")
+            raise Refused(
+                "SameStore", f"the target {target.endpoint} is this cluster itself; specify the URL of another store"
+            )
         places: dict[str, BucketEndpoint] = {}
         self._options, self._seed, self.report = options, cluster.secret_key, Report()
         self._connect_source = partial(ClusterClient, cluster)
@@ -112,11 +141,11 @@ class Export(contextlib.ExitStack):
 
     @property
     def is_equal(self) -> bool:
-        """Whether the target has all that this cluster has, and nothing else, after `run`."""
+        """Whether `run` left the target with everything that this cluster has, and nothing else."""
         return self.report.is_complete and not self.report.not_copied and not self.report.count.surplus
 
     def plan(self) -> Plan:
-        """Compare both stores, and change nothing."""
+        """Compare both stores and return what an export would do, without changing anything."""
         plan = Plan()
         self._read_cluster()
         if (users := self._users(plan.left_out, [])) is not None:
@@ -130,12 +159,12 @@ class Export(contextlib.ExitStack):
         for name in self._names:
             with self._failing(name, plan.failed):
                 self._plan_bucket(name, plan)
-        self._source.close()  # a question may follow
+        self._source.close()  # a confirmation prompt may follow, during which the connections would sit idle
         self._target.close()
         return plan
 
     def run(self, show: Callable[[str], None] | None = None, every_s: float = 60.0) -> None:
-        """Export, and fill `report`. `show` gets a line of progress every `every_s` seconds."""
+        """Run the export, and fill `report`. `show` is called with a progress line every `every_s` seconds."""
         report = self.report
         self._read_cluster()
         self._workers = Workers(self._options.jobs, self._connect_source, self._connect_target)
@@ -161,7 +190,11 @@ class Export(contextlib.ExitStack):
                 report.settings += self.users.lost
 
     def _read_cluster(self) -> None:
-        """Reading the users can change this process to the owner of the cluster, so the record is open already."""
+        """Read this cluster's users and the names of the buckets to export.
+
+        Reading the users can switch this process to the system account that owns the cluster, so the record must be
+        opened before this call.
+        """
         self._identities = self._options.identities() if self._options.identities else None
         for name in self._options.buckets:
             if versioning(self._source, name) is None:
@@ -170,7 +203,8 @@ class Export(contextlib.ExitStack):
         self._names = self._options.buckets or sorted({*list_buckets(self._source), *of_all_accounts})
 
     def _surplus_buckets(self) -> list[str]:
-        """A bucket that the key of this cluster does not list may still exist."""
+        """Return the buckets that exist only at the target. Each candidate is checked individually, because this
+        cluster may have buckets that the access key cannot list."""
         found = []
         for name in (name for name in self._at_target if name not in self._names):
             try:
@@ -192,13 +226,13 @@ class Export(contextlib.ExitStack):
 
     @contextlib.contextmanager
     def _failing(self, name: str, failed: Names) -> Iterator[None]:
-        """Enter the error of one bucket in `failed`."""
+        """Catch an error that affects only the bucket `name`, and add it to `failed`."""
         try:
             yield
         except TrilithError as error:
             if ends_import(error):
                 raise
-            self._source.close()  # a response may be unread
+            self._source.close()  # the connection may have an unread response
             self._target.close()
             failed.add(name, f"{error.code}: {error.message}")
 
@@ -211,10 +245,13 @@ class Export(contextlib.ExitStack):
         return "minio" if self._is_minio else "plain" if why_no_originals(self._target, name) else "trilith"
 
     def _differences(self, here: Inventory, kind: Kind | None) -> Iterator[tuple[str, KeyDifference, dict[str, str]]]:
-        """Each key of both stores with its record. Without a `kind`, the target has no such bucket yet."""
+        """Yield each key of either store, with its differences and its entries in the record. `kind` is None if the
+        bucket does not exist at the target yet."""
         name = here.bucket
         if here.is_partial or here.hides_versions:
-            raise Refused("AccessDenied", "the key of this cluster may not list the versions of the bucket")
+            raise Refused(
+                "AccessDenied", "the access key for this cluster is not allowed to list the bucket's versions"
+            )
         with contextlib.ExitStack() as stack:
             there = stack.enter_context(Inventory(self._target, name)) if kind else None
             if there is not None and there.is_partial:
@@ -229,7 +266,8 @@ class Export(contextlib.ExitStack):
                 yield key, differ(source, found, known, kind or "plain", versioned=here.versioned), known
 
     def _ask_for(self, name: str, key: str, source: Versions) -> Versions:
-        """The copies of these versions and the current version, for a key that MinIO does not list."""
+        """Use HEAD requests to find the copies of the `source` versions, and the current version, of a key that MinIO
+        does not list."""
         found = [head(self._target, name, key, id_) for id_ in (*(minio_id(one.version_id) for one in source), None)]
         return tuple({one.version_id: one for one in found if one is not None}.values())
 
@@ -240,7 +278,9 @@ class Export(contextlib.ExitStack):
         for setting in settings.surplus() if exists else ():
             plan.surplus.add(f"{SETTINGS[setting].title} of {name}", "not in this cluster")
         if exists and settings.has_lock and self._options.deletes:
-            plan.surplus.add(f"holds and governance retentions in {name}", "if this cluster has weaker ones")
+            plan.surplus.add(
+                f"legal holds and governance retentions in {name}", "only where they are stronger than in this cluster"
+            )
         with Inventory(self._source, name) as here:
             for key, found, _ in self._differences(here, self._kind(name) if exists else None):
                 sizes.equal += len(found.pairs)
@@ -250,9 +290,13 @@ class Export(contextlib.ExitStack):
                 for version in found.missing:
                     sizes.add(version.size)
                 for copy in found.surplus:
-                    plan.surplus_versions.add(f"{name}/{key} version {copy.version_id}", f"of {copy.modified}")
+                    plan.surplus_versions.add(
+                        f"{name}/{key} version {copy.version_id}", f"last modified {copy.modified}"
+                    )
                 if found.is_conflict:
-                    plan.surplus_versions.add(f"{name}/{key}", "it is newer than the object in this cluster")
+                    plan.surplus_versions.add(
+                        f"{name}/{key}", "the target's object is newer than the object in this cluster"
+                    )
                 if found.withheld:
                     plan.failed.add(f"{name}/{key}", _WITHHELD)
         plan.buckets.append(sizes)
@@ -274,7 +318,7 @@ class Export(contextlib.ExitStack):
 
     @contextlib.contextmanager
     def _jobs(self) -> Iterator[None]:
-        """Wait for the jobs that the block submits."""
+        """On exit, wait for the worker jobs that were submitted inside the `with` block."""
         try:
             yield
             self._workers.wait()
@@ -284,9 +328,9 @@ class Export(contextlib.ExitStack):
 
     def _remove_bucket(self, name: str) -> None:
         if not self._options.deletes:
-            self.report.settings.append(f"{name}: only the target has this bucket; --delete removes it")
+            self.report.settings.append(f"{name}: this bucket exists only at the target; pass --delete to remove it")
             return
-        with contextlib.suppress(Refused):  # a bucket that keeps locked versions must not stay public
+        with contextlib.suppress(Refused):  # the bucket must not stay public if locked versions prevent its removal
             self._target.call("DELETE", path_of(name), query={"policy": ""}).body()
         with Inventory(self._target, name) as there, self._jobs():
             sender = self._sender(name, self._kind(name), versioned=there.versioned, has_lock=False, has_acls=False)
@@ -296,7 +340,7 @@ class Export(contextlib.ExitStack):
         self._record.forget(name)
 
     def _create_bucket(self, name: str, *, has_lock: bool) -> None:
-        """MinIO accepts object lock only in a new bucket."""
+        """Create a bucket at the target. Object lock is requested at creation, because MinIO cannot enable it later."""
         self._record.forget(name)
         region = [xml.element("LocationConstraint", self._options.region)]
         body = b"" if self._options.region == DEFAULT_REGION else xml.document("CreateBucketConfiguration", region)
@@ -315,7 +359,9 @@ class Export(contextlib.ExitStack):
         with Inventory(self._source, name) as here:
             state = here.state
             if not state and versioning(self._target, name):
-                report.settings.append(f"{name}: versioning: the target has it, and can only suspend it")
+                report.settings.append(
+                    f"{name}: versioning: the target's bucket has versioning, which can be suspended but not turned off"
+                )
                 state = "Suspended"
             self._switch_versioning(name, state)
             has_lock, has_acls = settings.enable_target_lock(), has_object_acls(self._source, name)
@@ -333,8 +379,11 @@ class Export(contextlib.ExitStack):
             set_versioning(self._target, name, state)
 
     def _remove_surplus(self, here: Inventory, sender: KeySender) -> None:
-        """Newer releases of MinIO delete a marker with the id `null` only while versioning is suspended. So such a
-        marker goes here, also if a version is to take its place."""
+        """Remove the versions that exist only at the target, if the export deletes.
+
+        Newer MinIO releases delete a delete marker with the id `null` only while versioning is suspended. So this step
+        also removes such a marker if a version is going to replace it.
+        """
         suspend = cache(partial(self._switch_versioning, here.bucket, "Suspended"))
         with self._jobs():
             for _, found, _ in self._differences(here, sender.kind):
@@ -352,7 +401,7 @@ class Export(contextlib.ExitStack):
 
         @cache
         def prepare() -> None:
-            if here.versioned:  # this also ends MinIO's exclusion of prefixes from versioning
+            if here.versioned:  # enabling versioning also clears MinIO's list of unversioned prefixes
                 set_versioning(self._target, name, "Enabled")
             settings.pause_default_retention()
 
@@ -367,15 +416,18 @@ class Export(contextlib.ExitStack):
                 if found.withheld:
                     report.add_failed(f"{name}/{key}", _WITHHELD)
                 if found.is_conflict and not self._options.deletes:
-                    report.add_conflict(f"{name}/{key}", "the target has a newer object; --delete replaces it")
+                    report.add_conflict(
+                        f"{name}/{key}", "the target has a newer object with this key; pass --delete to replace it"
+                    )
                 elif found.missing and key.startswith("/") and drops_slashes():
-                    report.add_failed(f"{name}/{key}", "the target has no keys with a leading slash")
+                    report.add_failed(f"{name}/{key}", "the target does not support keys with a leading slash")
                 elif found.missing:
                     prepare()
                     self._workers.submit(partial(sender.send, key, found))
 
     def _count(self, name: str, kind: Kind) -> str | None:
-        """List both stores again, and count. Returns a key whose content only the target has, if there is one."""
+        """List both stores again, and add the final counts to the report. Return a key whose content exists only at the
+        target, if there is one."""
         report, foreign_key = self.report, None
         with Inventory(self._source, name) as here:
             for key, found, known in self._differences(here, kind):
@@ -386,7 +438,10 @@ class Export(contextlib.ExitStack):
                     lost += [NEW_IDS] if kind != "plain" and not has_identity(version, copy) else []
                     report.count.add(Count(altered=bool(lost), lost=dict.fromkeys(lost, 1)))
                 if found.missing and f"{name}/{key}" not in report.conflicts.first:
-                    report.add_failed(f"{name}/{key}", "it differs at the final count; has a client changed it?")
+                    report.add_failed(
+                        f"{name}/{key}",
+                        "the object still differs at the target after the export; a client may have changed it",
+                    )
                 if any(not one.marker for one in (*found.surplus, *found.replaced.values())):
                     foreign_key = foreign_key or key
         return foreign_key

@@ -1,5 +1,5 @@
-"""Gives a bucket of the target the settings that it has in this cluster. Unlike an import, an export replaces the
-values that it finds."""
+"""Copies the settings of a bucket from this cluster to the target. Unlike an import, an export overwrites the target's
+existing values."""
 
 import contextlib
 import json
@@ -32,44 +32,48 @@ from cluster.errors import Refused
 from metaraft.protocol.locks import BucketLock
 
 _OF_MINIO = ("tagging", "lifecycle", "encryption", LOCK, "notification", "policy")
-"""The settings that MinIO has."""
+"""The bucket settings that MinIO supports."""
 
 _REMOVABLE = ("tagging", "cors", "lifecycle", "encryption", "notification", "website", "policy")
 
 _LIMITS_OF_RULES = ("Prefix", "Key", "ObjectSizeGreaterThan", "ObjectSizeLessThan", "NewerNoncurrentVersions")
-"""A lifecycle rule that lacks one of these elements deletes more."""
+"""The elements that restrict a lifecycle rule. If the target drops one of them, the rule deletes more."""
 
 
 class TargetSettings(Settings):
-    """Exports the settings of one bucket. With `deletes`, it removes the settings that this cluster does not have."""
+    """Exports the settings of one bucket. With `deletes`, it also removes the target's settings that this cluster does
+    not have."""
 
     def __init__(
         self, source: S3Client, target: TargetClient, record: Record, bucket: str, *, is_minio: bool, deletes: bool
     ) -> None:
-        """Read the settings in this cluster. Raises the errors of this cluster."""
+        """Read the bucket's settings from this cluster. Raises the errors of this cluster if that fails."""
         super().__init__(source, target, record)
         self._admin, self._bucket, self._is_minio, self._deletes = target, bucket, is_minio, deletes
         self._wanted = read_settings(source, bucket)
         self.has_lock = LOCK in self._wanted.documents
         """Whether the bucket has object lock in this cluster."""
         if self._wanted.unreadable.keys() & {SETTINGS[name].title for name in (BLOCK, "requestPayment")}:
-            self._wanted.documents.pop("policy", None)  # one of these settings may keep a public policy idle
+            self._wanted.documents.pop("policy", None)  # an unreadable setting may be blocking a public policy
         policy = self._wanted.documents.get("policy", b"").decode()
         self.denies_users = bool(policy) and denies_users(policy, bucket)
-        """Whether the policy of the bucket has a Deny that also applies to users."""
+        """Whether the bucket policy has a Deny that applies to users, and not only to anonymous requests."""
         if is_minio:
             self._adapt_to_minio()
         self.left_out = self._wanted.left_out
-        """A line for each thing that the target cannot have."""
+        """A report line for each setting, or part of a setting, that the target does not support."""
 
     def surplus(self) -> list[str]:
-        """The settings that only the target has, by their query parameters."""
+        """Return the S3 query parameter (such as `cors`) of each setting that exists only at the target."""
         names = (name for name in _REMOVABLE if name in _OF_MINIO or not self._is_minio)
         return [name for name in names if self._lacks(name) and self._present(self._bucket, name)]
 
     def withdraw(self) -> None:
-        """Remove the public access of the target's bucket, unless it is the same here. The Deny statements of its
-        policy stay until the policy is replaced. Also remove rules and quotas that could work against the copies."""
+        """Revoke public access to the target's bucket, unless this cluster grants the same access.
+
+        The Deny statements of the target's policy are kept until the policy is replaced. Lifecycle rules and quotas
+        that could interfere with the copies are removed too.
+        """
         bucket, path = self._bucket, path_of(self._bucket)
         with contextlib.suppress(ValueError, LookupError, TypeError):  # the bucket has no policy
             policy = json.loads(self._document(bucket, "policy"))
@@ -82,7 +86,7 @@ class TargetSettings(Settings):
                 else:
                     self._remove("policy")
         if not self._is_minio and self._wanted.acl is not None and not self._wanted.acl.grants:
-            with contextlib.suppress(Refused):  # not every store has ACLs; `copy` names a public one that stays
+            with contextlib.suppress(Refused):  # not every store has ACLs; `copy` reports an ACL that stays public
                 if b"/groups/global/" in self._document(bucket, "acl"):
                     self._target.call("PUT", path, query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
         if (
@@ -97,14 +101,16 @@ class TargetSettings(Settings):
             self._copy_quota(bucket, self._wanted.quota_bytes)
 
     def enable_target_lock(self) -> bool:
-        """Enable object lock at the target if this cluster has it, and return whether both stores have it then."""
+        """Enable object lock at the target if this cluster's bucket has it. Return whether both buckets now have object
+        lock."""
         if self.has_lock and not self._present(self._bucket, LOCK):
-            with contextlib.suppress(Refused):  # `copy` names the reason
+            with contextlib.suppress(Refused):  # `copy` reports the refusal later
                 self.pause_default_retention(always=True)
         return self.has_lock and bool(self._present(self._bucket, LOCK))
 
     def pause_default_retention(self, *, always: bool = False) -> None:
-        """Keep the target's default retention from applying to copies. `copy` sets the default of this cluster."""
+        """Remove the target's default retention, so that it does not apply to the copies. `copy` later sets this
+        cluster's default retention."""
         if always or (self.has_lock and self.retains_by_default(self._bucket)):
             put_document(self._target, path_of(self._bucket), {LOCK: ""}, write_configuration(BucketLock()))
 
@@ -116,9 +122,9 @@ class TargetSettings(Settings):
             document = documents.pop(name)
             is_idle = name in (BLOCK, OWNERSHIP) or value_of(name, document) == SETTINGS[name].default
             if not is_idle and value_of(name, document) != value_of(name, OPEN_CORS):
-                left_out.append(f"{SETTINGS[name].title}: MinIO does not have this setting")
+                left_out.append(f"{SETTINGS[name].title}: MinIO does not support this setting")
         if self._wanted.acl is not None and self._wanted.acl.grants:
-            left_out.append("its access control list: MinIO does not have this setting")
+            left_out.append("its access control list: MinIO does not support this setting")
         self._wanted.acl = None
         if "policy" in documents:
             is_versioned, text = bool(versioning(self._source, self._bucket)), documents.pop("policy").decode()
@@ -141,7 +147,7 @@ class TargetSettings(Settings):
         self._record.set_setting(self._bucket, name, None)
 
     def _is_set(self, name: str) -> bool:
-        """Whether the target has the value that this cluster has."""
+        """Return whether a setting has the same value at the target as in this cluster."""
         wanted, present = self._wanted.documents.get(name, b""), self._document(self._bucket, name)
         with contextlib.suppress(ValueError):
             if name == "policy" and meaning_of(json.loads(wanted)) == meaning_of(json.loads(present)):
@@ -154,7 +160,8 @@ class TargetSettings(Settings):
 
     @override
     def _document(self, bucket: str, name: str) -> bytes:
-        """Some stores answer with an empty document, or with a listing, if a setting is not set."""
+        """Return the document of a setting at the target, or empty bytes if it is not set. For an unset setting, some
+        stores respond with an empty document or with a listing."""
         document = super()._document(bucket, name)
         return document if is_set(document) else b""
 
@@ -164,7 +171,10 @@ class TargetSettings(Settings):
 
     @override
     def _set(self, bucket: str, name: str, document: bytes, foreign_key: Callable[[], str | None]) -> str:
-        """Read the setting back, because a store may drop the elements that it does not know."""
+        """Store a setting at the target, and return why it was not fully applied, or an empty string.
+
+        The setting is read back, because a store may silently drop elements that it does not support.
+        """
         if value_of(name, document) == SETTINGS[name].default and not self._present(bucket, name):
             return ""
         if name == "policy" and self._is_set(name):
@@ -174,16 +184,20 @@ class TargetSettings(Settings):
         dropped = sorted(_leaves(document) - _leaves(self._document(bucket, name)))
         if name == "lifecycle" and (limits := [one for one in dropped if one in _LIMITS_OF_RULES]):
             self._remove(name)
-            return f"they would delete more, because the target ignores {', '.join(limits)}"
-        return f"the target ignores {', '.join(dropped)}" if dropped else ""
+            return (
+                f"the rules were not set, because the target ignores {', '.join(limits)} and would delete more than "
+                "intended"
+            )
+        return f"the target ignores these elements: {', '.join(dropped)}" if dropped else ""
 
     @override
     def _withdraw(self, bucket: str, name: str) -> str:
-        """`withdraw` has removed what may be removed."""
+        """Return a report line if the setting exists only at the target. Nothing is deleted, because `withdraw` has
+        already removed what may be removed."""
         is_known = name in _OF_MINIO or (name in _REMOVABLE and not self._is_minio)
         if not is_known or not self._present(bucket, name):
             return ""
-        return "only the target has this setting" + ("; --delete removes it" if name in _REMOVABLE else "")
+        return "this setting exists only at the target" + ("; pass --delete to remove it" if name in _REMOVABLE else "")
 
     @override
     def _outlasting(self, bucket: str, name: str) -> str:
@@ -192,13 +206,13 @@ class TargetSettings(Settings):
     @override
     def _copy_quota(self, bucket: str, bytes_max: int) -> str:
         if not self._is_minio and why_no_originals(self._target, bucket):
-            return "S3 has no quotas" if bytes_max else ""
+            return "quotas cannot be set through the S3 API" if bytes_max else ""
         try:
             if (present := read_quota(self._target, bucket)) != bytes_max and (bytes_max or self._deletes):
                 quota = {"quota": bytes_max, "size": bytes_max, "quotatype": "hard"}
                 self._admin.admin("PUT set-bucket-quota", json.dumps(quota).encode(), bucket=bucket)
             elif present != bytes_max:
-                return f"the target has a quota of {present:,} bytes; --delete removes it"
+                return f"the target has a quota of {present:,} bytes; pass --delete to remove it"
         except Refused as error:
             return error.message
         return ""
@@ -217,5 +231,5 @@ def _texts(document: bytes, name: str) -> list[str]:
 
 
 def _leaves(document: bytes) -> Counter[str]:
-    """How often each element has a value."""
+    """Count the XML elements that have a value, by element name."""
     return Counter(node.name for node in _nodes(document) if node.text.strip() not in ("", "false", "NONE"))

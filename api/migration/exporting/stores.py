@@ -1,4 +1,4 @@
-"""The clients of an export, and the kinds of targets."""
+"""The S3 clients that an export uses, and the kinds of target stores."""
 
 import hashlib
 from collections.abc import Mapping
@@ -12,18 +12,22 @@ from api.operator.minio.admin.client import AdminClient
 from cluster.errors import TrilithError
 
 type Kind = Literal["minio", "trilith", "plain"]
-"""MinIO and Trilith accept the id and the date of a version. MinIO orders the versions of a key by their dates, and
-Trilith by their writes. A `plain` store chooses ids and dates itself."""
+"""The kind of store that an export writes to.
+
+MinIO and Trilith accept a given id and date for a version. MinIO orders the versions of a key by date, and Trilith by
+the order of the writes. A `plain` store is any other S3 store, which assigns ids and dates itself.
+"""
 
 VERSION_ID = "query:versionid"
-"""A header that `TargetClient` sends as the query `versionId`, so that the id travels with the other headers."""
+"""A pseudo-header that `TargetClient` converts to the query parameter `versionId`. It lets callers pass the id along
+with the other headers."""
 
 
 class ClusterClient(S3Client):
-    """Reads this cluster."""
+    """The S3 client with which an export reads this cluster."""
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """As `Client.call`. `is_from_source` is true for the errors."""
+        """Send a request, and tag any error so that `is_from_source` is true for it."""
         try:
             return super().call(method, path, **options)
         except TrilithError as error:
@@ -32,12 +36,12 @@ class ClusterClient(S3Client):
 
 
 class TargetClient(AdminClient, SourceClient):
-    """Calls the other store."""
+    """The client for the S3 API and MinIO admin API of the export's target."""
 
     side = "target"
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """As `SourceClient.call`, with the header `VERSION_ID`."""
+        """Send a request, after converting the pseudo-header `VERSION_ID` to the query parameter `versionId`."""
         headers, query = dict(options.get("headers") or {}), options.get("query") or {}
         if (version_id := headers.pop(VERSION_ID, None)) is not None and "uploadId" not in query:
             query = query | {"versionId": version_id}
@@ -46,12 +50,14 @@ class TargetClient(AdminClient, SourceClient):
     def send(
         self, method: str, path: str, body: bytes, query: dict[str, str], headers: Mapping[str, str] | None = None
     ) -> Response:
-        """As `S3Client.send`, with the Content-MD5 that other stores require for many settings."""
+        """Send a request with a small body. A PUT gets a Content-MD5 header, which other stores require for many
+        settings."""
         md5 = md5_header(hashlib.md5(body, usedforsecurity=False).digest()) if method == "PUT" and body else {}
         return super().send(method, path, body, query, {**md5, **(headers or {})})
 
 
 def seen_from_here(text: str) -> str:
-    """A message of the import's engine, which calls its target "this cluster", in the words of an export."""
+    """Reword a message of the import engine for an export. The engine calls its destination "this cluster", whereas in
+    an export this cluster is the source."""
     text = text.replace("this cluster", "the target").replace("not imported", "not exported")
     return text.replace("at the source", "in this cluster").replace("the source", "this cluster")

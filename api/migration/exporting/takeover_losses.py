@@ -1,4 +1,5 @@
-"""Tells which objects a takeover has left out. MinIO has their only copy, so an export must not remove them."""
+"""Determines which objects a takeover did not copy. MinIO has the only copy of these objects, so an export must not
+remove them."""
 
 from contextlib import suppress
 from datetime import datetime
@@ -12,15 +13,18 @@ from cluster.local.takeover import REPORT_FILE
 
 
 class TakeoverLosses(NamedTuple):
-    """`report` has an indented line `NAME: REASON` for each loss. If it lacks some, then each version up to the date
-    `unknown_until_ms` may be a loss."""
+    """The items that a takeover did not copy from MinIO.
+
+    `report` has an indented line `NAME: REASON` for each item. If the report is incomplete, any version with a date up
+    to `unknown_until_ms` may be such an item.
+    """
 
     report: str = ""
     unknown_until_ms: float = -1
 
     @classmethod
     def of(cls, config: Config) -> Self:
-        """Blocking."""
+        """Load the takeover's losses from the configuration or the report file. Blocks on file I/O."""
         if not (takeover := config.takeover) or not takeover.losses:
             return cls()
         if takeover.losses <= len(takeover.first_losses):
@@ -31,6 +35,6 @@ class TakeoverLosses(NamedTuple):
         return cls("", 1000 * (datetime.fromisoformat(takeover.finished).timestamp() + 1))
 
     def may_have(self, bucket: str, key: str, date_ms: int) -> bool:
-        """Whether a version of MinIO may be among the losses."""
+        """Return whether the takeover may have left out the MinIO version with this key and date."""
         names = (f"{bucket}: ", f"{bucket}/{key}: ", f"{bucket}/{key} version ")
         return date_ms <= self.unknown_until_ms or any(f"\n  {shown(name)}" in self.report for name in names)

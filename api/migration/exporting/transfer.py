@@ -1,4 +1,4 @@
-"""Sends one version to another store. The import's `Transfer` moves and verifies the bytes."""
+"""Sends one version to another store. The import engine's `Transfer` class copies and verifies the bytes."""
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
@@ -28,10 +28,11 @@ _TAG_COUNT = "x-amz-tagging-count"
 
 @dataclass
 class Sending(Transfer):
-    """Sends one version, and reads the headers of its copy back, because a store may drop some without an error.
+    """Sends one version to the target, and reads the copy's headers back, because a store may silently drop some
+    headers.
 
-    `condition` has the headers that give the copy its identity. `copy_id` is the id of the copy, or empty if the target
-    chooses that id.
+    `condition` contains the headers that set the copy's id and date. `copy_id` is the copy's version id, or empty if
+    the target assigns the id.
     """
 
     _: KW_ONLY
@@ -41,7 +42,11 @@ class Sending(Transfer):
 
     @override
     def run(self) -> Copied:
-        """Raises as `Transfer.run` and `Encryption.choose`, and Corrupt (BadCopy) if the target shows no such copy."""
+        """Send the version, and check its copy with a HEAD request.
+
+        Raises Corrupt (BadCopy) if the copy has a different size or is not encrypted, and the errors of `Transfer.run`
+        and `Encryption.choose`.
+        """
         self._sent: dict[str, str] = {}
         self._lost: list[str] = []
         try:
@@ -50,7 +55,7 @@ class Sending(Transfer):
             is_of_target = (error.detail or {}).get("store") == "target" and status_of(error) in ("400", "501")
             if not (is_of_target and self._checksum):
                 raise
-            self._drops_checksum = True  # not every store has every kind of checksum
+            self._drops_checksum = True  # retry without the checksum, whose algorithm the target may not support
             copied = super().run()
         if self.version.marker:
             return Copied(mark_of_copy(self.copy_id, "")) if self.copy_id else copied
@@ -58,7 +63,9 @@ class Sending(Transfer):
         which = {"versionId": version_id} if self.versioned else {}
         shown = self.stores.target.headers("HEAD", self._path, query=which, headers=SHOW_CHECKSUM)
         if shown.get("content-length") != str(self.version.size) or (SSE in self._sent and SSE not in shown):
-            raise Corrupt("BadCopy", "the target shows another size or encryption than it has accepted")
+            raise Corrupt(
+                "BadCopy", "the target accepted the object, but reports a different size or encryption for it"
+            )
         etag = shown.get("etag", "").strip('"')
         lost = [*self._lost, *self._dropped(shown), *(["the ETags of objects"] if etag != self.version.etag else [])]
         return Copied(mark_of_copy(shown.get("x-amz-version-id", version_id or NULL), etag), lost)
@@ -75,7 +82,8 @@ class Sending(Transfer):
 
     @override
     def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
-        """Unlike an import, an export does not drop the encryption because of a refused request."""
+        """Return the headers for the copy, and remember which features the copy lacks. Unlike an import, an export
+        never drops the encryption because a request was refused."""
         headers, lost = describe(
             response, self.stores.extra, self._path, self._which, has_acls=self.has_acls, has_lock=self.has_lock
         )
@@ -94,14 +102,15 @@ class Sending(Transfer):
     @override
     def _read_checksum(self, headers: Message, *, in_parts: bool) -> None:
         super()._read_checksum(headers, in_parts=in_parts)
-        # This cluster adds a CRC64NVME to an object that was uploaded without a checksum. So only another algorithm
-        # shows that the client has sent a checksum, which the target is then expected to keep.
+        # This cluster adds a CRC64NVME to an object that was uploaded without a checksum. So only a different algorithm
+        # proves that the client sent a checksum, which the target is then expected to keep.
         self._had_checksum = self._has_checksum and HEADERS["CRC64NVME"] not in headers
         if in_parts and self.kind != "trilith" and not self._had_checksum:
             self._checksum = None
 
     def _part_checksum(self, number: str) -> dict[str, str]:
-        """The header with the checksum of a part. Only Trilith computes that checksum itself."""
+        """Return the checksum header for a part. A Trilith target needs no such header, because it computes the
+        checksum itself."""
         if self._checksum is None or self.kind == "trilith":
             return {}
         name, query = HEADERS[self._checksum.algorithm], self._which | {"partNumber": number}
@@ -122,7 +131,8 @@ class Sending(Transfer):
 
     @override
     def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
-        """The target may give the copy another ETag than its parts suggest. `run` reads that ETag."""
+        """Complete the multipart upload without checking its ETag. The target may assign an ETag that is not derived
+        from the parts, and `run` reads that ETag back."""
         name = f"Checksum{self._checksum.algorithm}" if self._checksum else ""
         parts = []
         for number, part in enumerate(etags, 1):

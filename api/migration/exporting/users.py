@@ -1,8 +1,8 @@
-"""Makes the users, groups, policies and keys of a MinIO equal to a plan.
+"""Updates the users, groups, policies and access keys of a MinIO server to match a plan.
 
 Whatever differs is first removed from MinIO, and later created again. A new user or key has a random secret until all
-policies and groups of that user are in place. So an interrupted or refused step never leaves anybody with a part of the
-permissions, which could lack a Deny.
+policies and groups of that user are attached. So an interrupted or refused step never leaves anybody with a partial set
+of policies, which could lack a Deny.
 """
 
 import contextlib
@@ -27,21 +27,32 @@ _OWN_KEYS = ("site-replicator-0",)
 
 
 class Users:
-    """Applies a plan. `lost` has a line for each thing that is left out or stays. `added` and `removed` count the
-    users, groups, policies and keys. With `deletes`, those that this cluster does not have are removed."""
+    """Applies a plan of users, groups, policies and keys to MinIO.
+
+    `lost` has a report line for each item that is omitted or remains at the target. `added` and `removed` count the
+    changed items. With `deletes`, the items that this cluster does not have are removed.
+    """
 
     def __init__(self, target: TargetClient, plan: Plan, *, deletes: bool) -> None:
-        """Read MinIO's state. Raises Refused (NotRoot, NotAnExport) and the errors of MinIO."""
+        """Read MinIO's current users, groups, policies and keys.
+
+        Raises Refused (NotRoot) if the target's key is not its root key, Refused (NotAnExport) if the response cannot
+        be parsed, and the errors of MinIO.
+        """
         self._target, self._wanted, self._deletes = target, plan.wanted, deletes
         self._present = self._read()
         if target.access_key in (*self._present.users, *self._present.keys):
-            raise Refused("NotRoot", "the key of the target is not its root key, so the export could remove that key")
+            raise Refused(
+                "NotRoot",
+                "the access key for the target is not its root key, so the export could delete that key; "
+                "use MinIO's root user",
+            )
         self.lost = [*plan.lost]
         self.added = self.removed = 0
         self._failed: set[str] = set()
 
     def surplus(self) -> list[tuple[str, str]]:
-        """The kind and the name of each thing that only MinIO has, in an order in which MinIO can remove them."""
+        """Return the kind and name of each item that exists only in MinIO, in an order in which they can be removed."""
         present, wanted = self._present, self._wanted
         keys = [name for name, key in present.keys.items() if not key.is_external and name not in _OWN_KEYS]
         return [
@@ -52,12 +63,13 @@ class Users:
         ]
 
     def changes(self) -> list[tuple[str, str]]:
-        """The kind and the name of each thing that MinIO lacks, or has in another form."""
+        """Return the kind and name of each item that is missing or different in MinIO."""
         present = _values(self._present)
         return [one for one, value in _values(self._wanted).items() if present.get(one) != value]
 
     def withdraw(self) -> None:
-        """Remove what differs. A user of this cluster also loses the keys that only MinIO has."""
+        """Remove the items that differ from MinIO. For a user who exists in this cluster, also remove the access keys
+        that exist only in MinIO."""
         present, surplus = self._present, self.surplus()
         gone = [
             (kind, name) for kind, name in surplus if kind == "key" and present.keys[name].parent in self._wanted.users
@@ -66,27 +78,28 @@ class Users:
         changed = [one for one in self.changes() if one in existing and one[0] != "policy"]
         removed = {*gone, *changed, *(surplus if self._deletes else ())}
         for kind, name in sorted(removed, key=lambda one: (("key", "user", "group", "policy").index(one[0]), one)):
-            with self._attempt(f"{kind} {name}", "it stays at the target: "):
+            with self._attempt(f"{kind} {name}", "not removed from the target: "):
                 self._remove(kind, name)
                 self.removed += (kind, name) in surplus
         self.lost += (
-            f"{kind} {name}: only the target has it; --delete removes it"
+            f"{kind} {name}: it exists only at the target; pass --delete to remove it"
             for kind, name in surplus
             if (kind, name) not in removed
         )
-        external = present.external.keys() - {*present.users, *present.groups}  # older releases also list their own
+        # Old MinIO releases list local users too.
+        external = present.external.keys() - {*present.users, *present.groups}
         if count := len(external) + sum(key.is_external for key in present.keys.values()):
             keys = plural(
                 count,
-                "key or attachment of LDAP or OpenID Connect stays",
-                "keys and attachments of LDAP or OpenID Connect stay",
+                "access key or policy attachment of an LDAP or OpenID Connect user remains",
+                "access keys and policy attachments of LDAP or OpenID Connect users remain",
             )
             self.lost.append(f"{keys} unchanged at the target")
         if removed:
             self._present = self._read()
 
     def add(self) -> None:
-        """Create what MinIO lacks."""
+        """Create the users, groups, policies and keys that are missing in MinIO."""
         wanted, changes = self._wanted, self.changes()
         policies, users, groups, keys = (
             [name for each, name in changes if each == kind] for kind in ("policy", "user", "group", "key")
@@ -131,7 +144,9 @@ class Users:
 
     def _require(self, needed: Iterable[str]) -> None:
         if lacking := next((what for what in needed if what in self._failed), None):
-            raise Refused("Incomplete", f"it cannot sign in, because the target lacks the {lacking}")
+            raise Refused(
+                "Incomplete", f"it was not activated, because the {lacking} could not be created at the target"
+            )
 
     def _remove(self, kind: str, name: str) -> None:
         admin = self._target.admin
@@ -169,7 +184,8 @@ class Users:
             self._target.admin("PUT set-user-or-group-policy", policyName=",".join(policies), **holder)
 
     def _add_key(self, name: str, key: ExportedKey) -> None:
-        """MinIO creates each key active, and only for an enabled user."""
+        """Create an access key with a random secret. MinIO creates every key as active, and only for an enabled
+        user."""
         fields: dict[str, object] = {"accessKey": name, "name": key.name, "description": key.description}
         fields |= {"targetUser": key.parent, "secretKey": secrets.token_hex(20)}
         fields |= {"policy": key.session_policy} if key.session_policy else {}
@@ -177,7 +193,8 @@ class Users:
         self._target.admin("PUT add-service-account", fields)
 
     def _finish_key(self, name: str, key: ExportedKey) -> None:
-        """Some releases drop the policy of a key in a change that does not repeat the policy."""
+        """Set the real secret and status of an access key. The request repeats the key's policy, because some MinIO
+        releases would otherwise drop it."""
         self._require([f"user {key.parent}"])
         change: dict[str, object] = {"newSecretKey": key.secret, "newStatus": key.status}
         change |= {"newPolicy": key.session_policy} if key.session_policy else {}
@@ -185,7 +202,8 @@ class Users:
 
 
 def _values(state: Export) -> dict[tuple[str, str], object]:
-    """What decides about the permissions of each policy, group, user and key, by its kind and name."""
+    """Return a comparable value for each policy, group, user and key, indexed by kind and name. The value covers
+    everything that affects permissions."""
     policies = {name: meaning_of(document) for name, document in state.policies.items()}
 
     def held(names: tuple[str, ...]) -> object:
@@ -206,7 +224,7 @@ def _values(state: Export) -> dict[tuple[str, str], object]:
         found["key", name] = key.parent, key.secret, is_active, meaning_of(policy), key.name, key.description, ends_s
         keys.setdefault(key.parent, {})[name] = found["key", name]
     for name, user in state.users.items():
-        # MinIO adds no key to a disabled user, so such a user is created again for each change of its keys.
+        # MinIO cannot add a key to a disabled user, so a disabled user is recreated whenever its keys change.
         fixed_keys = keys.get(name) if user.status != "enabled" else None
         rights = held(state.user_policies.get(name, ())), memberships.get(name)
         found["user", name] = user.secret, user.status, rights, fixed_keys

@@ -1,11 +1,12 @@
-"""Compares the versions of a key at the source with those in this cluster. Pure.
+"""Compares the versions of a key at the source with its versions in this cluster. Does no I/O.
 
 After an import, a key has the source's versions in the source's order. An import never replaces or deletes a version
-that came from elsewhere. It owns only the versions that are recorded as its copies (`copied`).
+that it did not create. It owns only the versions that its record lists as copies (`copied`). The record identifies
+versions by strings called marks.
 
 The record may be missing, for example on another host. A version then counts as a copy if it has the id, date, size and
-ETag of a version at the source. Copies by earlier releases have new ids and dates, and are recognized by their size,
-ETag and position. A version that this cluster cannot read never counts as a copy.
+ETag of a version at the source. Copies made by earlier releases have new ids and dates, and are recognized by their
+size, ETag and position. A version that this cluster cannot read never counts as a copy.
 """
 
 from collections.abc import Mapping
@@ -14,40 +15,44 @@ from dataclasses import dataclass
 from api.migration.importing.listing import Version, Versions
 
 _MARGIN_S = 900
-"""An unversioned object is copied again if its copy has no record and is less than this much newer than the source. The
-source may have changed after the copy in a way that a listing does not show. The margin also covers clock skew."""
+"""How much newer than its source an unrecorded copy of an unversioned object must be to count as up to date.
+
+A copy within this margin is made again, because the source may have changed after the copy in a way that a listing does
+not show. The margin also covers clock skew.
+"""
 
 
 def mark_of_source(version: Version) -> str:
-    """A string that identifies a version at the source. It changes with every change to the version, except for
-    tags."""
+    """Return the mark of a version at the source: the string that identifies it in the record. The mark changes
+    whenever the version changes, except for its tags."""
     etag = version.etag if version.listed_etag is None else version.listed_etag
     return f"{version.version_id} {etag} {version.modified}"
 
 
 def version_id_in(mark: str) -> str:
-    """The version id in a mark."""
+    """Return the version id from a mark, the string that identifies a version in the record."""
     return mark.partition(" ")[0]
 
 
 def mark_of_copy(version_id: str, etag: str) -> str:
-    """A string that identifies a version in this cluster."""
+    """Return the mark of a copy in this cluster: the string that identifies it in the record."""
     return f"{version_id} {etag}"
 
 
 def mark_of_losses(copy: str) -> str:
-    """The name under which the record has what the copy with this mark lacks, one feature in each line."""
+    """Return the name of the record entry that lists the features that a copy lacks, one per line. `copy` is the copy's
+    mark."""
     return f" lost {copy}"
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """What to do for a key: first store `missing`, then delete `stale`.
+    """What an import must do for a key: first store `missing`, then delete `stale`.
 
-    `stale` has earlier copies of versions that the source no longer has, or has at another position.
-    `foreign` has the versions that came from elsewhere.
-    `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be
-    stored. `found` has the copies without a record, as pairs of the copy's mark and the source's mark.
+    * `stale` lists earlier copies of versions that the source has deleted, or now has at another position.
+    * `foreign` lists the versions that the import did not create.
+    * `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be stored.
+    * `found` lists the copies that are not in the record, as pairs of the copy's mark and the source's mark.
     """
 
     missing: Versions = ()
@@ -58,8 +63,11 @@ class Difference:
 
 
 def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, versioned: bool) -> Difference:
-    """Compare the versions of one key. `copied` maps the marks of copies to the marks of their sources. `versioned`
-    means that the source's bucket has or had versioning."""
+    """Compare the versions of one key in both stores, and return what the import must do.
+
+    `copied` maps the marks of recorded copies to the marks of their sources. `versioned` means that the source's bucket
+    has or had versioning.
+    """
     if not target:
         return Difference(source)
     matched = 0
@@ -101,14 +109,14 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
 
 
 def equal_pairs(source: Versions, target: Versions, difference: Difference) -> list[tuple[Version, Version]]:
-    """Pair each version of the source that has a copy with that copy."""
+    """Pair each source version that is already copied with its copy."""
     others = {*difference.stale, *difference.foreign}
     copies = [version for version in target if version not in others]
     return list(zip(source[: len(copies)], copies, strict=True))
 
 
 def has_id_and_date(source: Version, copy: Version) -> bool:
-    """Whether a copy has the id and the date of its original."""
+    """Return whether a copy has the same version id and date as its original."""
     return source.version_id == copy.version_id and (
         source.modified == copy.modified or source.modified_ms == copy.modified_ms
     )

@@ -1,4 +1,4 @@
-"""Repeats the work on one key, and tells the errors of that key from those that additional keys would get too."""
+"""Retries the work on one key, and distinguishes errors of that key from errors that would affect other keys too."""
 
 import time
 from collections.abc import Callable
@@ -11,7 +11,8 @@ from cluster.backoff import Backoff
 from cluster.errors import Corrupt, Refused, TrilithError
 
 ATTEMPTS = 6
-"""Attempts per key. Each attempt includes the client's own retries, so a store may be unavailable for some minutes."""
+"""The maximum number of attempts per key. Each attempt includes the client's own retries, so an import survives an
+outage of a few minutes."""
 
 FATAL = frozenset(
     {
@@ -25,18 +26,20 @@ FATAL = frozenset(
         "SignatureDoesNotMatch",
     }
 )
-"""Refusals that all additional buckets would get too."""
+"""The error codes that stop the entire import, because all other buckets would fail in the same way."""
 
 _ATTEMPTS_IF_ALONE = 3
-"""Attempts for a key that gets errors from a source that serves other requests."""
+"""The number of attempts for a key that keeps failing while the source serves other requests normally."""
 _BACKOFF = Backoff(1.0, 30.0)
 _CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed", "Http404", "Http412"})
-"""Errors for a version that differs from its listing, at the source or here."""
+"""The error codes that mean that a version has changed since it was listed, at the source or in this cluster."""
 
 
 def final_error(bucket: str, stores: Stores, attempt: Callable[[bool], None]) -> TrilithError | None:
-    """Call `attempt` until it succeeds, and return the error if the key has failed. The argument of `attempt` says
-    whether the call is a repetition. Raises the errors that additional keys would get too."""
+    """Call `attempt` with retries. Return None on success, or the last error if the key has failed.
+
+    The argument of `attempt` is True for a retry. Errors that would affect other keys too are raised.
+    """
     for number in range(1, ATTEMPTS + 1):
         try:
             attempt(number > 1)
@@ -45,11 +48,14 @@ def final_error(bucket: str, stores: Stores, attempt: Callable[[bool], None]) ->
                 return error
         else:
             return None
-    raise AssertionError("the last error is final")
+    raise AssertionError("unreachable: the last attempt must return or raise")
 
 
 def _is_final(error: TrilithError, attempt: int, bucket: str, stores: Stores) -> bool:
-    """Whether the key has failed. Otherwise, pause for the next attempt. Raises an error that is not the key's."""
+    """Return whether to give up on the key after this error. If not, sleep until the next attempt is due.
+
+    Raises the error if it is not specific to this key.
+    """
     if isinstance(error, (Refused, Corrupt)):
         is_general = error.code in FATAL or error.code == "NoSuchBucket"
         if is_general and not (is_from_source(error) and _source_works(bucket, stores)):
@@ -65,7 +71,7 @@ def _is_final(error: TrilithError, attempt: int, bucket: str, stores: Stores) ->
 
 
 def _source_works(bucket: str, stores: Stores) -> bool:
-    stores.source.close()  # a response may be unread
+    stores.source.close()  # the connection may have an unread response
     try:
         stores.source.call("GET", path_of(bucket), query={"list-type": "2", "max-keys": "1"}).body()
     except TrilithError:

@@ -1,4 +1,4 @@
-"""Collects small new objects, so that one request stores many of them."""
+"""Groups small new objects into batches, so that a single request stores many objects."""
 
 from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
@@ -16,8 +16,8 @@ from cluster.errors import TrilithError
 
 
 class Batches:
-    """Passes each full batch to `submit`. A batch is full at half of its size limit, which leaves room for keys and
-    headers."""
+    """Collects small versions, and passes each full batch to `submit`. A batch counts as full at half of the request
+    size limit, which leaves space for keys and headers."""
 
     def __init__(self, submit: Callable[[Versions], None]) -> None:
         self._submit = submit
@@ -25,7 +25,8 @@ class Batches:
         self._bytes = 0
 
     def offer(self, versions: Versions) -> bool:
-        """Add a key to the batch if the key has a single, `plain` version."""
+        """Add a key to the batch if it has a single version that can be read directly from local files (`plain`).
+        Return whether the key was added."""
         if len(versions) > 1 or (version := versions[0]).plain is None:
             return False
         self._waiting.append(version)
@@ -35,16 +36,17 @@ class Batches:
         return True
 
     def flush(self) -> None:
-        """Submit the versions that wait."""
+        """Submit the pending versions as a batch, even if the batch is not full."""
         if self._waiting:
             self._submit(tuple(self._waiting))
             self._waiting, self._bytes = [], 0
 
 
 def read_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> Put | None:
-    """The PUT of a `plain` version with additional headers. None if the version needs a request of its own."""
+    """Read a small (`plain`) version, and return its PUT entry for a batch, with the extra `headers`. Return None if
+    the version must be sent in a separate request."""
     assert version.plain is not None
-    assert isinstance(source, DirectClient), "only such a source lists plain versions"
+    assert isinstance(source, DirectClient), "only a DirectClient lists versions that have `plain` set"
     with suppress(OSError):
         content = source.read_plain(version.plain)
         digest = {"content-md5": b64encode(bytes.fromhex(version.etag)).decode()}
@@ -54,8 +56,10 @@ def read_put(source: S3Client, version: Version, headers: Mapping[str, str]) -> 
 
 
 def send_batch(client: S3Client, bucket: str, puts: Sequence[Put]) -> dict[str, dict[str, str]]:
-    """The response's headers for each key that is known to be stored. The caller copies each other key with a request
-    of its own, which then shows the error."""
+    """Send a batch of PUTs, and return the response headers of each key that is known to be stored.
+
+    The caller copies the remaining keys with individual requests, which then report their errors.
+    """
     if not puts:
         return {}
     path, headers = path_of(bucket, puts[0].key), {BATCH: "true", QUIET: "true"}

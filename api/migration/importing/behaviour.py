@@ -1,6 +1,7 @@
-"""Finds out what a store does for applications although no setting of a bucket says so. Its requests change nothing.
+"""Detects behaviour of a store that applications may rely on, but that no bucket setting describes. The probes change
+nothing.
 
-A proxy may replace the Server header, so the store is asked as an application would ask it.
+A proxy may replace the Server header, so the store is probed with the requests that an application would send.
 """
 
 import contextlib
@@ -16,36 +17,39 @@ from api.protocols.s3.settings.cors import METHODS, USUALLY_EXPOSED, write_confi
 from cluster.errors import Refused, TrilithError
 
 OPEN_CORS = write_configuration((CorsRule(METHODS, ("*",), ("*",), USUALLY_EXPOSED, id="as-at-the-source"),))
-"""The rules for a bucket whose source allows every origin without any rule."""
+"""The CORS configuration for a bucket whose source allows every origin without any rule."""
 
 _PREFLIGHT = {"Origin": "https://import.invalid", "Access-Control-Request-Method": "PUT"}
 _LIKE_MINIO = "`trilith settings set s3.like_minio=true`"
 
 _SLASHES = (
-    "keys with a leading slash: the source serves `/a` as `a`, and here they are two keys. If an application uses such "
-    f"keys, run {_LIKE_MINIO}"
+    "keys with a leading slash: the source treats `/a` and `a` as the same key, but this cluster does not. "
+    f"If an application uses such keys, run {_LIKE_MINIO}"
 )
 _EVERY_ORIGIN = (
-    "CORS: the source allows every origin without a rule, so its buckets get such a rule here. A page that sends "
-    "cookies or reads user metadata needs its own rule; see `trilith cors set`"
+    "CORS: the source allows every origin by default, so the imported buckets get a rule that allows every origin. "
+    "A web page that sends cookies or reads user metadata needs a more specific rule; see `trilith cors set`"
 )
 _SOME_ORIGINS = (
-    "CORS: the source may allow origins that it does not reveal; give those of its `cors_allow_origin` to "
+    "CORS: the source may allow origins that the import cannot detect; copy its setting `cors_allow_origin` with "
     "`trilith settings set s3.cors_origins=...`"
 )
-_LIMITED_ORIGINS = "CORS: MinIO allows only the origins in `cors_allow_origin`; here the setting is `s3.cors_origins`"
+_LIMITED_ORIGINS = (
+    "CORS: MinIO allows only the origins in `cors_allow_origin`; the equivalent setting in Trilith is `s3.cors_origins`"
+)
 _OF_MINIO = (
-    "MinIO does not reveal the settings of its server, such as compression, automatic encryption, domains and targets; "
-    "a receiver of its events needs `trilith target add --format minio`"
+    "MinIO's server settings, such as compression, automatic encryption, domains and notification targets, "
+    "cannot be read and are not imported; add each receiver of MinIO's events with `trilith target add --format minio`"
 )
 _OF_TRILITH = (
-    "S3 does not show copies, coding, compression, caching, feeds, limits and all quotas; `trilith export` at the "
-    "source and `trilith apply` here carry them over"
+    "the number of copies, erasure coding, compression, caching, feeds, limits and some quotas cannot be read through "
+    "S3; to copy these settings, run `trilith export` at the source and `trilith apply` in this cluster"
 )
 
 
 def allows_every_origin(client: S3Client, bucket: str) -> bool:
-    """Whether a page of an unknown site may upload to a bucket; without a name, to each bucket that has no rules."""
+    """Return whether CORS allows uploads to a bucket from any origin. An empty bucket name tests the store's default
+    for buckets without CORS rules."""
     if isinstance(client, DirectClient):
         return client.allows_every_origin()
     with contextlib.suppress(Refused):
@@ -54,8 +58,11 @@ def allows_every_origin(client: S3Client, bucket: str) -> bool:
 
 
 def drops_leading_slashes(client: S3Client, bucket: str) -> bool:
-    """Whether a store serves the key `/a` as `a`. For such a store, the key `/` is empty: it is refused as invalid, or
-    names the bucket, which has no ETag."""
+    """Return whether a store treats the key `/a` as `a`.
+
+    The probe is a HEAD of the key `/`. Such a store sees an empty key, so it either rejects the request as invalid, or
+    responds for the bucket, without an ETag.
+    """
     if isinstance(client, DirectClient):
         return client.is_minio
     try:
@@ -65,7 +72,8 @@ def drops_leading_slashes(client: S3Client, bucket: str) -> bool:
 
 
 def differences(source: S3Client, target: S3Client, bucket: str, *, is_open: bool) -> Iterator[str]:
-    """What applications may notice after the move. `is_open` means that the bucket gets `OPEN_CORS`."""
+    """Yield a report line for each difference in behaviour that applications may notice after the migration. `is_open`
+    means that the bucket gets `OPEN_CORS`."""
     if is_open:
         yield _EVERY_ORIGIN
     try:
@@ -75,12 +83,12 @@ def differences(source: S3Client, target: S3Client, bucket: str, *, is_open: boo
             yield _LIMITED_ORIGINS
         if source.server.startswith("MinIO"):
             yield from (_OF_MINIO,) if allows_every_origin(source, bucket) else (_SOME_ORIGINS, _OF_MINIO)
-        with contextlib.suppress(Refused):  # in a plan, this cluster lacks the bucket
+        with contextlib.suppress(Refused):  # during a dry run, the bucket may not exist in this cluster yet
             head = source.headers("HEAD", path_of(bucket))
             if ACCEPTS_REPLICAS in head:
                 yield _OF_TRILITH
             there, here = head.get(REGION_HEADER, US_EAST_1), target.headers("HEAD", path_of(bucket))[REGION_HEADER]
             if there != here:
-                yield f"the region is {there} at the source, and {here} here; see the setting s3.region"
+                yield f"the region is {there} at the source, but {here} in this cluster; see the setting s3.region"
     except TrilithError as error:
-        yield f"{bucket}: how the source treats browsers and leading slashes is unknown: {error.code}"
+        yield f"{bucket}: cannot determine how the source handles CORS and keys with leading slashes: {error.code}"

@@ -1,7 +1,8 @@
-"""Copies whole buckets: compares the source's inventory with this cluster's listing, copies what differs, and counts.
+"""Copies entire buckets: compares the source's inventory with this cluster's listing, copies what differs, and counts
+the result.
 
 Memory use does not grow with the number of keys. The versions of one key are copied in order, and different keys are
-copied in parallel. A bucket that fails is named in the report, and the next bucket is copied.
+copied in parallel. A bucket that fails is added to the report, and the import continues with the next bucket.
 """
 
 from abc import ABC, abstractmethod
@@ -38,16 +39,17 @@ from api.migration.importing.tally import Tally
 from api.migration.importing.workers import Workers
 from cluster.errors import Corrupt, Refused, TrilithError
 
-WITHOUT_ORIGINALS = "copies get new ids and dates, and send events"
+WITHOUT_ORIGINALS = "the copies get new version ids and dates, and trigger event notifications"
 NEW_IDS = "the ids or dates of versions, which their copies do not have"
 
 _SMALL_BYTES_MAX = 128 * 1024
 _SINGLE_KEYS_MIN = 1000
-"""A pass compares this many changed keys one by one, or a tenth of the bucket. For more, a listing is faster."""
+"""The number of changed keys up to which a pass compares them individually. In a large bucket, the limit is a tenth of
+the bucket. Above the limit, a full listing is faster."""
 
 
 class Compared(NamedTuple):
-    """A key with its versions in both stores."""
+    """One key with its versions in both stores, and the result of comparing them."""
 
     key: str
     source: Versions
@@ -57,17 +59,21 @@ class Compared(NamedTuple):
 
 
 class Mover(ABC):
-    """Removes keys from the source while an import runs, so that the copies can use their space. The target must have
-    no objects from elsewhere, and has the keys that earlier runs have removed from the source."""
+    """Removes copied keys from the source during an import, to free space for the remaining copies.
+
+    The target must contain only imported objects. These include the keys that earlier runs have already removed from
+    the source.
+    """
 
     @abstractmethod
     def fits(self, versions: int, size: int) -> bool:
-        """Whether the target has room for a batch of this number of `versions`, with `size` bytes of content in all.
-        The import calls `release` before it begins the next batch."""
+        """Return whether the target has enough free space for a batch of `versions` versions with a total of `size`
+        bytes. The import calls `release` before it starts the next batch."""
 
     @abstractmethod
     def release(self, bucket: str, keys: Sequence[Compared]) -> None:
-        """Remove these keys, of which a new listing of the target shows all versions. An error ends the import."""
+        """Remove these keys from the source. A fresh listing of the target has confirmed all their versions. An error
+        aborts the import."""
 
 
 def compared(
@@ -76,7 +82,8 @@ def compared(
     record: Record,
     some: Iterable[tuple[str, Versions]] | None = None,
 ) -> Iterator[Compared]:
-    """Each key of the source, or `some` of them, and each key of this cluster's listing `target`, in order."""
+    """Yield a comparison for each key in the source's inventory or in this cluster's listing `target`, in key order. If
+    `some` is given, it is used instead of the inventory's keys."""
     copies = record.scan(inventory.bucket) if inventory.only is None else partial(record.copies, inventory.bucket)
     for key, there, here in side_by_side(iter(inventory if some is None else some), target):
         known = copies(key) if here else {}
@@ -87,8 +94,8 @@ def compared(
 
 
 def ends_import(error: TrilithError) -> bool:
-    """Whether the other buckets would get this error too: the keys are refused, a store is unavailable, or the
-    mover has failed."""
+    """Return whether an error must abort the entire import, because other buckets would get it too: the credentials are
+    rejected, a store is unavailable, or the `Mover` has failed."""
     if isinstance(error, (Refused, Corrupt)):
         return error.code in FATAL or (error.detail or {}).get("store") == "mover"
     return error.code == "CannotConnect" or not is_from_source(error)
@@ -97,7 +104,7 @@ def ends_import(error: TrilithError) -> bool:
 def side_by_side(
     source: Iterator[tuple[str, Versions]], target: Iterator[tuple[str, Versions]]
 ) -> Iterator[tuple[str, Versions, Versions]]:
-    """Each key of two listings in order, with its versions in both."""
+    """Merge two sorted listings, and yield each key with its versions in both."""
     ours, theirs = next(source, None), next(target, None)
     while ours is not None or theirs is not None:
         if theirs is None or (ours is not None and ours[0] < theirs[0]):
@@ -113,7 +120,7 @@ def side_by_side(
 
 
 class _Findings(NamedTuple):
-    """The counts and notes that the passes so far have collected for one bucket."""
+    """The counts and report lines that the previous passes have collected for one bucket."""
 
     total: Count
     notes: list[str]
@@ -121,12 +128,15 @@ class _Findings(NamedTuple):
 
 @dataclass
 class Import:
-    """Imports buckets.
+    """Imports buckets, in one or more passes.
 
-    With `deletes`, a copy is deleted when the source has deleted its original. Each pass compares the locks of earlier
-    copies, and their tags if the source lists them. With `tags`, it also asks for the tags that are not listed. Tags
-    and locks that differ are updated with `tags` or `deletes`, and reported otherwise. `opaque_etags` is passed to
-    `Transfer`. Passes over single keys need a `tally`.
+    With `deletes`, a copy is deleted when the source has deleted its original.
+
+    Each pass compares the locks of earlier copies, and also their tags if the source's listing includes tags. With
+    `tags`, the pass also requests the tags that are not listed. Tags and locks that differ are updated if `tags` or
+    `deletes` is set, and are otherwise reported.
+
+    `opaque_etags` is passed to `Transfer`. A pass that compares only the changed keys requires a `tally`.
     """
 
     source: S3Client
@@ -144,14 +154,15 @@ class Import:
     def __post_init__(self) -> None:
         self._settings = Settings(self.source, self.target, self.record)
         self._known: dict[str, _Findings] = {}
-        self._unsettled: set[str] = set()  # the keys in the mover's batch that the report names
+        self._unsettled: set[str] = set()  # keys of the mover's batch that failed or conflict
         self.finished = 0
-        """The number of passes that have run to their end."""
+        """The number of completed passes."""
 
     def run(self, names: Iterable[str], changed: Changed | None = None) -> None:
-        """One pass through the buckets. Raises the errors for which `ends_import` is true.
+        """Run one pass over the buckets.
 
-        `changed` has all changes at the source since the last pass began. Without it, all keys are compared.
+        `changed` lists all changes at the source since the previous pass began. If it is None, all keys are compared.
+        Raises the errors for which `ends_import` is true.
         """
         known, self._known = self._known, {}
         self.workers.reset()
@@ -164,12 +175,12 @@ class Import:
                         inventory.read_keys(self.source, self.workers)
                         self._copy(inventory, _Findings(Count(), []) if only is None else known[name])
                     except TrilithError:
-                        self.workers.reset()  # the jobs use the inventory
+                        self.workers.reset()  # wait for running jobs, which still use the inventory
                         raise
             except TrilithError as error:
                 if ends_import(error):
                     raise
-                self.source.close()  # a response may be unread
+                self.source.close()  # the connection may have an unread response
                 self.report.add_failed(name, f"{error.code}: {error.message}")
         self.report.settings += self._settings.finish_pass()
         self.report.differences = [*self._settings.differences]
@@ -178,7 +189,7 @@ class Import:
     def _due(
         self, name: str, known: _Findings | None, changed: Mapping[str, str] | None
     ) -> dict[str, Addition | None] | None:
-        """The keys that this pass must compare, None for all."""
+        """Return the keys that this pass must compare, or None if it must compare the entire bucket."""
         if self.tally is None or known is None or changed is None or versioning(self.target, name) is None:
             return None
         return self.tally.take_due(name, changed, max(_SINGLE_KEYS_MIN, known.total.source // 10))
@@ -195,7 +206,9 @@ class Import:
         if kept != (present or ""):
             switch(kept)
         if state and kept != state:
-            self.report.settings.append(f"{name}: versioning: it is {state} at the source, and stays {kept} here")
+            self.report.settings.append(
+                f"{name}: versioning: it is {state} at the source, but remains {kept} in this cluster"
+            )
         has_lock = kept == "Enabled" and self._settings.enable_lock(name)
         if obstacle := why_no_originals(self.target, name):
             self.report.settings.append(f"{name}: {WITHOUT_ORIGINALS}: {obstacle}")
@@ -219,8 +232,8 @@ class Import:
             )
 
         def before_change(difference: Difference) -> None:
-            # A copy with a new id needs versioning.
-            # Enable versioning as late as possible: Ctrl-C in a pass without changes must leave it suspended.
+            # A copy that gets a new version id needs versioning. Enable versioning as late as possible, so that Ctrl-C
+            # during a pass without changes leaves it suspended.
             nonlocal is_enabled
             if state and kept == "Suspended" and not is_enabled and not copier().keeps_ids(difference):
                 switch("Enabled")
@@ -266,7 +279,10 @@ class Import:
             report.equal_bytes += sum(version.size for version in there[: each.counted.present])
             self._compare_details(inventory, each, copier, has_lock=has_lock)
             if difference.missing and key.startswith("/") and drops_slashes():
-                report.add_failed(f"{name}/{key}", "with s3.like_minio, this cluster has no keys with a leading slash")
+                report.add_failed(
+                    f"{name}/{key}",
+                    "this cluster does not accept keys with a leading slash while the setting s3.like_minio is on",
+                )
                 self._unsettle(name, key)
             elif difference.missing or (difference.stale and not is_spared):
                 before_change(difference)
@@ -284,13 +300,16 @@ class Import:
         total.add(self._count(inventory) if is_changed else count)
         report.equal = equal_before + max(0, total.present - altered - (report.copied + report.unequal - others_before))
         if is_spared and count.surplus:
-            report.settings.append(f"{name}: it is empty at the source, so nothing is deleted in this cluster")
+            report.settings.append(
+                f"{name}: the bucket is empty at the source, so as a precaution nothing is deleted in this cluster"
+            )
         report.count.add(total)
 
     def _in_moved_batches(
         self, inventory: Inventory, found: Iterator[Compared], batches: Batches
     ) -> Iterator[Compared]:
-        """The keys to copy. With a mover, this waits for the copies of each batch of keys, and has them released."""
+        """Yield the keys to copy. With a `Mover`, pause after each batch until its copies are stored, and then remove
+        the batch from the source."""
         if self.mover is None:
             yield from found
             return
@@ -309,7 +328,8 @@ class Import:
     def _release(
         self, mover: Mover, inventory: Inventory, batch: list[tuple[str, Versions]], after: str, batches: Batches
     ) -> None:
-        """Give the mover those keys of a batch that are whole in this cluster. The batch follows the key `after`."""
+        """Wait for the copies of a batch, and pass the completely copied keys to the mover for removal. The batch
+        starts after the key `after`."""
         batches.flush()
         self.workers.wait()
         here = takewhile(lambda one: one[0] <= batch[-1][0], keys(self.target, inventory.bucket, after=after))
@@ -325,7 +345,7 @@ class Import:
     def _compare_details(
         self, inventory: Inventory, key: Compared, copier: Callable[[], KeyCopier], *, has_lock: bool
     ) -> None:
-        """Start a job for each earlier copy whose tags or lock may differ from its original."""
+        """Submit a comparison job for each existing copy whose tags or object lock may differ from its original."""
         for version, copy in equal_pairs(key.source, key.target, key.difference) if key.target else ():
             if version.marker:
                 continue
@@ -337,7 +357,8 @@ class Import:
                 self.workers.submit(partial(copier().compare_details, version, copy, tags=tags, lock=lock))
 
     def _compared(self, inventory: Inventory, *, tags: bool = False) -> Iterator[Compared]:
-        """Compare the inventory with a new listing of this cluster, and keep the counts in the tally."""
+        """Compare the inventory with a fresh listing of this cluster. Yield the result for each key, and store its
+        counts in the tally."""
         name = inventory.bucket
         if inventory.only is None:
             here = keys(self.target, name, tags=tags)
@@ -359,7 +380,8 @@ class Import:
             self.tally.unsettle(name, key)
 
     def _count(self, inventory: Inventory) -> Count:
-        """List the bucket in this cluster again, and name each key that lacks a version of the source."""
+        """List the bucket in this cluster again, and return the final counts. Each key that still lacks a source
+        version is reported as failed."""
         count, report = Count(), self.report
         if self.tally is not None:
             self.tally.take(inventory.bucket, inventory.only)
@@ -369,11 +391,12 @@ class Import:
                 self._unsettle(inventory.bucket, each.key)
                 name = f"{inventory.bucket}/{each.key}"
                 if max(report.failed.count, report.conflicts.count) < NAMES_MAX and name not in report.conflicts.first:
-                    report.add_failed(name, "it is missing in this cluster at the final count")
+                    report.add_failed(name, "the object is still missing in this cluster after the import")
         return count
 
     def _foreign_key(self, inventory: Inventory) -> str | None:
-        """The first key in this cluster with a version that is neither a recorded copy nor present at the source."""
+        """Return the first key in this cluster that has content from outside the import, or None. Such a version is
+        neither a recorded copy nor present at the source."""
         if self.mover is not None:
             return None
         copies = self.record.scan(inventory.bucket)
@@ -388,7 +411,8 @@ class Import:
 def _count_of(
     source: Versions, target: Versions, difference: Difference, copies: Mapping[str, str], *, versioned: bool
 ) -> Count:
-    """The count of one key. Without versioning at the source, only the current version in this cluster counts."""
+    """Return the version counts for one key. If the source is unversioned, only the current version in this cluster is
+    counted."""
     missing, others = difference.missing, (*difference.stale, *difference.foreign)
     surplus = len(others) if versioned else int(bool(others) and not missing and target[-1] in others)
     count = Count(len(source), len(source) - len(missing), surplus)

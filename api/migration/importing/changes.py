@@ -1,12 +1,12 @@
-"""Learns from MinIO which keys have changed, so that a pass of `--follow` need not list whole buckets.
+"""Tracks which keys change in MinIO, so that a pass of `--follow` does not have to list entire buckets.
 
-An event only says which key to compare. MinIO neither numbers its events nor reports a loss, so each of these counts as
-a gap, after which all buckets need a full pass:
+An event only indicates which key to compare. MinIO neither numbers its events nor reports lost events. So each of the
+following counts as a gap, after which all buckets need a full pass:
 
-* A stream ends, falls silent, or has a line that cannot be read.
+* A stream closes, goes silent, or contains a line that cannot be parsed.
 * The reader falls so far behind that MinIO may have dropped messages.
 * One of MinIO's servers is offline or has restarted.
-* MinIO's trace of requests shows a forced deletion or a replicated write. These send no events.
+* MinIO's request trace shows a forced deletion or a replicated write. These send no events.
 """
 
 import contextlib
@@ -28,22 +28,28 @@ from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB
 
 type Changed = dict[str, dict[str, str] | None]
-"""The changed keys of each bucket that has any. None stands for the whole bucket. A key whose only change is one new
-version has the id of that version, and each other key has an empty string."""
+"""The changed keys, by bucket. None means that the entire bucket must be compared.
+
+A key maps to a version id if its only change is that one new version, and otherwise to an empty string.
+"""
 
 KEYS_MAX = 100_000
-"""With more changed keys, their buckets get a full pass (about 15 MiB)."""
+"""The maximum number of changed keys to track (about 15 MiB of memory). Beyond that, the affected buckets get a full
+pass."""
 
 BACKLOG_MAX = 1000
-"""Messages that a reader may be behind. MinIO queues a few thousand, and drops the rest."""
+"""The maximum number of messages that a stream reader may lag behind. MinIO queues a few thousand messages, and drops
+the rest."""
 
 _SILENCE_S = 30.0
-"""MinIO sends a space at least every second while it has no message."""
+"""How long a stream may be silent or delayed before it counts as broken. An idle MinIO sends a keepalive space at least
+every second."""
 _DISORDER_S = 1.0
-"""How much the times of messages may be out of order."""
-_LINE_BYTES_MAX = 64 * MIB  # the trace of a listing includes its response
+"""The maximum number of seconds by which message timestamps may be out of order."""
+_LINE_BYTES_MAX = 64 * MIB  # a trace line for a listing includes the entire response
 
-_KINDS = ("BucketCreated", "BucketRemoved", "ObjectCreated", "ObjectRemoved")  # MinIO's signature needs them sorted
+# Sorted, as MinIO's signature check requires.
+_KINDS = ("BucketCreated", "BucketRemoved", "ObjectCreated", "ObjectRemoved")
 _EVENTS = "/?" + urlencode([("events", f"s3:{kind}:*") for kind in _KINDS])
 _ADDING = ("Put", "Post", "Copy", "CompleteMultipartUpload")
 _TRACE = "/minio/admin/v3/trace?s3=true"
@@ -82,10 +88,11 @@ class _Servers(msgspec.Struct):
 
 
 class StreamPosition:
-    """How far a stream has been read. Pure; times are Unix seconds of this machine.
+    """Tracks up to which time all messages of a MinIO stream have arrived. Does no I/O. Times are Unix seconds on this
+    machine's clock.
 
-    All messages from before `complete_s` have arrived. `offset_s` is at least the lead of this machine's clock over
-    MinIO's clock.
+    All messages from before `complete_s` have arrived. `offset_s` is an upper bound for how far this machine's clock is
+    ahead of MinIO's clock.
     """
 
     def __init__(self, offset_s: float) -> None:
@@ -95,14 +102,17 @@ class StreamPosition:
         self._arrivals: deque[float] = deque(maxlen=BACKLOG_MAX)
 
     def idled(self, now_s: float) -> None:
-        """Note a space, which MinIO sends while it has no message. The space may have waited in a buffer, so only the
-        next space proves that no message came in between."""
+        """Record a keepalive space, which MinIO sends while it has no messages.
+
+        The space may have been delayed in a buffer, so only the next space proves that no message was sent in between.
+        """
         if now_s - self._idle_s >= 0.25:
             self.complete_s = max(self.complete_s, self._idle_s - _DISORDER_S)
         self._idle_s = now_s
 
     def received(self, sent_s: float, now_s: float) -> bool:
-        """A message has arrived, with a time by MinIO's clock. Returns whether the reader has kept up."""
+        """Record a message that was sent at `sent_s` on MinIO's clock. Return False if the reader is so far behind that
+        MinIO may have dropped messages."""
         self._offset_s, self._idle_s = min(self._offset_s, now_s - sent_s), math.inf
         sent_s += self._offset_s
         self.complete_s = max(self.complete_s, sent_s - _DISORDER_S)
@@ -111,10 +121,12 @@ class StreamPosition:
 
 
 class Changes:
-    """The changes at MinIO from now until the first gap. `gap` then says what happened."""
+    """Collects the changes in MinIO from its event streams, until events may have been lost. `gap` then describes the
+    cause."""
 
     def __init__(self, connect: Callable[[], S3Client]) -> None:
-        """Raises the errors of the source, also if it is no MinIO."""
+        """Open MinIO's event and trace streams. Raises the errors of the source, which also occur if the source is not
+        MinIO."""
         self.gap = ""
         self._connect = connect
         self._lock = threading.Lock()
@@ -130,23 +142,25 @@ class Changes:
         self._opened_s = time.time()
 
     def close(self) -> None:
-        self._break("the import has closed the streams")
+        self._break("the import has closed MinIO's event streams")
         for client in self._clients:
             client.interrupt()
 
     def take(self) -> tuple[Changed, float]:
-        """The changes since the last call, and the Unix time up to which they are complete unless there is a `gap`."""
+        """Return and clear the changes since the last call. Also return the Unix time up to which the changes are
+        complete, provided that `gap` is empty."""
         complete_s = max(self._opened_s, min(position.complete_s for position in self._positions))
         if time.time() - complete_s > _SILENCE_S:
-            self._break("the stream is silent or late")
-        if len(self._started) > 1 and not self._has_same_servers():  # a single server ends the streams when it stops
+            self._break("MinIO's event stream is silent or delayed")
+        if len(self._started) > 1 and not self._has_same_servers():  # a lone server's restart closes the streams
             self._break("one of MinIO's servers is offline or has restarted")
         with self._lock:
             changed, self._changed, self._count = self._changed, {}, 0
         return changed, complete_s
 
     def _read_starts(self) -> dict[str, float]:
-        """When each server started, by the monotonic clock. The time is infinite for a server that is offline."""
+        """Return the start time of each MinIO server, on the monotonic clock. The time is infinite for a server that is
+        offline."""
         with self._connect() as client:
             servers = decode(client.call("GET", "/minio/admin/v3/info"), _Servers).servers
         return {one.endpoint: time.monotonic() - one.uptime if one.state == "online" else math.inf for one in servers}
@@ -161,7 +175,8 @@ class Changes:
         self.gap = self.gap or why
 
     def _open(self, target: str, on_line: Callable[[bytes], None]) -> StreamPosition:
-        """Open a stream, and read it in a thread. Once MinIO has responded, the stream has all later changes."""
+        """Open a MinIO stream, and start a thread that reads it. The stream contains all changes that happen after
+        MinIO's response."""
         with contextlib.ExitStack() as stack:
             client = stack.enter_context(self._connect())
             response = client.call("GET", target)
@@ -170,7 +185,7 @@ class Changes:
                     time.time() - parsedate_to_datetime(response.headers.get("Date", "")).timestamp()
                 )
             except ValueError as error:
-                raise Corrupt("BadAnswer", "the stream has no date") from error
+                raise Corrupt("BadAnswer", "MinIO's event stream has no valid Date header") from error
             stack.pop_all()
         self._clients.append(client)
         threading.Thread(target=self._read, args=(client, response, position, on_line), daemon=True).start()
@@ -189,12 +204,12 @@ class Changes:
                     on_line(line)
                     sent_ms = max(parse_iso_ms(text.decode()) or 0 for text in _TIME.findall(line))
                     if not position.received(sent_ms / 1000, time.time()):
-                        self._break("MinIO has sent more than the import could read")
-        self._break("the stream has ended")
+                        self._break("MinIO sent events faster than the import could read them")
+        self._break("MinIO's event stream has closed")
 
     def _traced(self, line: bytes) -> None:
         if _WITHOUT_EVENT.search(line):
-            self._break("a forced deletion or a replicated write has sent no event")
+            self._break("MinIO performed a forced deletion or a replicated write, which sends no event")
 
     def _announced(self, line: bytes) -> None:
         for event in msgspec.json.decode(line, type=_Message).records or ():

@@ -1,4 +1,5 @@
-"""The checksum that a client has stored with an object, and the headers that give it to the copy. Pure."""
+"""Reads the checksum that a client stored with an object, and builds the headers that set it on the copy. Does no
+I/O."""
 
 from email.message import Message
 from typing import NamedTuple
@@ -14,7 +15,7 @@ _TYPE = "x-amz-checksum-type"
 
 
 class SourceChecksum(NamedTuple):
-    """A checksum in Base64. A composite checksum is computed from the checksums of the parts."""
+    """The checksum of a source object, in Base64. A composite checksum is computed from the checksums of the parts."""
 
     algorithm: ChecksumAlgorithm
     value: str
@@ -22,22 +23,23 @@ class SourceChecksum(NamedTuple):
 
     @property
     def header(self) -> dict[str, str]:
-        """The header for PutObject and CompleteMultipartUpload."""
+        """The header that sends this checksum with PutObject or CompleteMultipartUpload."""
         return {HEADERS[self.algorithm]: self.value}
 
     @property
     def upload_headers(self) -> dict[str, str]:
-        """The headers for CreateMultipartUpload."""
+        """The headers that declare the checksum's algorithm and type in CreateMultipartUpload."""
         return {"x-amz-checksum-algorithm": self.algorithm, _TYPE: "COMPOSITE" if self.is_composite else "FULL_OBJECT"}
 
 
 def has_checksum(headers: Message) -> bool:
-    """Whether a response shows any checksum."""
+    """Return whether the response headers contain any checksum."""
     return any(is_value_header(name.lower()) for name in headers)
 
 
 def checksum_in(headers: Message, *, in_parts: bool) -> SourceChecksum | None:
-    """The checksum in a response for a whole object, if a copy that is stored `in_parts` or whole can have it."""
+    """Return the full object's checksum from response headers, or None if the copy cannot keep it. `in_parts` means
+    that the copy is stored with a multipart upload."""
     for algorithm, name in HEADERS.items():
         value, dash, _ = headers.get(name, "").partition("-")
         if not value:

@@ -1,6 +1,7 @@
-"""The base of a source that is no S3 server, and answers the import's requests in this process.
+"""The base classes for an import source that is not an S3 server, and instead handles the import's requests in this
+process.
 
-A new kind of source is a subclass of `DirectClient`, which a `SourceStore` then connects to.
+To add a kind of source, subclass `DirectClient`, and return the subclass from a `SourceStore`.
 """
 
 from abc import abstractmethod
@@ -15,42 +16,48 @@ from api.migration.importing.listing import ListsItself, Plain, Version
 from cluster.errors import Refused
 
 VERIFIED = "x-trilith-verified"
-"""The header of an `Answer` whose pieces the source verifies itself, for example by the tags of a cipher."""
+"""The response header with which a `DirectClient` states that it verifies the content itself, for example by a cipher's
+authentication tags."""
 
 BY_SHARDS = "by shards"
-"""The value of `VERIFIED` if each shard matches its hash, but nothing proves that the shards belong together. The
-report counts such copies."""
+"""The value of the `VERIFIED` header if each shard matches its hash, but nothing proves that the shards belong
+together. The report counts such copies."""
 
 
 class DirectClient(S3Client, ListsItself):
-    """Answers the requests of one thread. `api.migration.minio.drives.client` does that from the files of a stopped
-    MinIO."""
+    """An in-process source that handles the S3 requests of one import thread. For example,
+    `api.migration.minio.drives.client` serves them from the files of a stopped MinIO."""
 
     is_minio = False
-    """Whether its keys and policies have MinIO's meaning."""
+    """Whether the source interprets object keys and policies as MinIO does."""
 
     def __init__(self) -> None:
         super().__init__(Access("", "", ""))
 
     @abstractmethod
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """Answer a GET or HEAD of an object or a setting as S3 does. Raises a `refused_answer`, or Corrupt."""
+        """Handle a GET or HEAD of an object or bucket setting, as an S3 server would.
+
+        Raises the error from `refused_answer` in place of an S3 error response, and Corrupt if the data is damaged.
+        """
 
     @abstractmethod
     def read_plain(self, plain: Plain) -> bytes:
-        """The content of a version that this source has listed as `plain`. Raises OSError."""
+        """Return the content of a small version that this source has listed as `plain`. Raises OSError if its files
+        cannot be read."""
 
     def allows_every_origin(self) -> bool:
-        """Whether browsers of every origin may read the source, also without a CORS rule."""
+        """Return whether the source allows CORS requests from every origin, even without a CORS rule."""
         return False
 
     def read_differently(self, _bucket: str, _version: Version, /) -> bool:
-        """Choose other shards for a version whose bytes did not match its ETag. False if no choice is left."""
+        """Switch to other shards for a version whose content did not match its ETag. Return False if no alternative is
+        left."""
         return False
 
 
 class Answer(Response):
-    """A successful response of a `DirectClient`. Header values are Latin-1, as `http.client` returns them."""
+    """A successful response of a `DirectClient`. Header values are Latin-1, as in `http.client`."""
 
     def __init__(self, headers: Mapping[str, str], pieces: Iterable[bytes] = ()) -> None:
         self._key = None
@@ -65,5 +72,5 @@ class Answer(Response):
 
 
 def refused_answer(status: int, code: str) -> Refused:
-    """The error for an error response of S3."""
+    """Return the exception that represents an S3 error response from the source."""
     return Refused(code, code, detail={"status": str(status), "store": "source"})

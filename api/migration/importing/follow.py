@@ -1,4 +1,5 @@
-"""`import s3 --follow`: runs one pass after another, and says after each how the stores compare."""
+"""Implements `import s3 --follow`, which runs import passes in a loop and prints after each pass how the stores
+compare."""
 
 import contextlib
 import time
@@ -14,16 +15,17 @@ from api.migration.importing.source import SourceStore
 from cluster.errors import TrilithError, Unavailable
 
 _FOLLOW_S = 1.0
-"""Pause between two passes."""
+"""The pause between two import passes."""
 _LINE_S = 5.0
-"""Each pass gets a line for this long after a change. Later lines have this distance."""
+"""The interval between status lines. For this long after a change, every pass prints a line."""
 _AWAY_S = 10.0
-"""Pause before the next pass if a store is unavailable."""
+"""The pause before the next pass if a store is unavailable."""
 _FINDINGS_MAX = 20
 
 
 def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], say: Callable[[str], None]) -> None:
-    """Run passes over `buckets`, by default all, until Ctrl-C. Raises the refusals for which `ends_import` is true."""
+    """Import `buckets` (by default all) repeatedly, until Ctrl-C. Raises the refusals for which `ends_import` is
+    true."""
     report, printed_s, changed_s = passes.report, -_LINE_S, -_LINE_S
     seen: set[str] = set()
     said: list[str] = []
@@ -36,13 +38,15 @@ def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], s
                     names = buckets or tuple(list_buckets(passes.source))
                     passes.run(names, changed)
             except Unavailable as error:
-                listener.close()  # the changes of this pass are lost
-                say(f"trying again in {_AWAY_S:.0f} s: {shown(error.message)}")
+                listener.close()  # the failed pass has consumed its events, so the next pass must list everything
+                say(f"retrying in {_AWAY_S:.0f} s: {shown(error.message)}")
                 time.sleep(_AWAY_S)
                 continue
             seen.update(names)
             gone = sorted(seen.difference(names))
-            report.settings += [f"{name}: it was deleted at the source, and stays in this cluster" for name in gone]
+            report.settings += [
+                f"{name}: it was deleted at the source, but the bucket is kept in this cluster" for name in gone
+            ]
             ended_s = time.monotonic()
             if before != (report.copied, report.deleted, report.retagged):
                 changed_s = ended_s
@@ -61,7 +65,7 @@ def follow_source(passes: Import, source: SourceStore, buckets: Sequence[str], s
 
 
 class _Listener:
-    """Listens to the changes of a source that announces them, and begins again after a gap."""
+    """Subscribes to the source's change events if it offers them, and resubscribes after events may have been lost."""
 
     def __init__(self, source: SourceStore, say: Callable[[str], None]) -> None:
         self._source = source
@@ -70,7 +74,8 @@ class _Listener:
         self._is_refused = False
 
     def take(self) -> tuple[Changed | None, float]:
-        """What the next pass must compare (None: everything), and the Unix time as of which its result then holds."""
+        """Return the changes that the next pass must compare (None for everything), and the Unix time up to which that
+        pass's result will be valid."""
         if self._changes is not None:
             taken = self._changes.take()
             if not self._changes.gap:
@@ -83,7 +88,10 @@ class _Listener:
             except TrilithError as error:
                 self._is_refused = not isinstance(error, Unavailable)
                 if status_of(error) == "403":
-                    self._say("each pass lists all buckets; from MinIO, an administrator's key gets events instead")
+                    self._say(
+                        "every pass lists all buckets; if the source is MinIO, use an administrator's access key so "
+                        "that the import can follow its events instead"
+                    )
         return None, time.time()
 
     def close(self) -> None:

@@ -1,9 +1,10 @@
-"""Finds the keys that MinIO leaves out of its listings.
+"""Finds the keys that MinIO omits from its listings.
 
-While `a` exists, even as a delete marker, MinIO serves `a/b` but lists it only for a prefix that reaches into the name
-`b`. MinIO's usage counts are hours old, and name no keys. But its call `inspect-data`, which is behind `mc support
-inspect`, returns the files that match a pattern as an encrypted zip archive, and each key has a file `KEY/xl.meta`.
-Only the names in that archive are read.
+While the key `a` exists, even as a delete marker, MinIO serves `a/b`, but lists it only for a prefix that extends into
+the name `b`. MinIO's usage statistics do not help, because they are hours old and contain no keys.
+
+However, MinIO's admin call `inspect-data` (used by `mc support inspect`) returns the files that match a pattern as an
+encrypted zip archive, and each key has a file `KEY/xl.meta`. This module reads only the file names in that archive.
 """
 
 import io
@@ -21,19 +22,23 @@ from cluster.errors import Corrupt
 from cluster.limits import KIB
 
 KEYS_PER_CALL_MAX = 5000
-"""MinIO keeps the names of all matching files in its memory, so one call covers this many listed keys at most."""
+"""The maximum number of listed keys that one `inspect-data` call covers. MinIO keeps the names of all matching files in
+memory."""
 
 KEY_FILE = "xl.meta"
 
 _FORMAT_FILE = ".minio.sys/format.json"
 _SEALED_BYTES = 16 * KIB + 16
 _PIECES_MAX = 2048
-"""The names are at the end of an archive. 32 MiB have room for the keys of one call on 16 drives."""
+"""How many encrypted pieces to keep from the end of an archive, where the file names are. These 32 MiB are enough for
+the keys of one call on 16 drives."""
 
 
 def stored_keys(client: S3Client, bucket: str, prefix: str) -> set[str]:
-    """The keys on MinIO's drives that begin with `prefix`, and perhaps others. Raises Corrupt (BadAnswer) and the
-    errors of MinIO."""
+    """Return the keys on MinIO's drives that begin with `prefix`. The result may also include other keys.
+
+    Raises Corrupt (BadAnswer) if the response cannot be decoded, and the errors of MinIO.
+    """
     pattern = re.sub(r"[][*\\.\s]", "?", prefix) + f"*/**/{KEY_FILE}"
     response = client.call("GET", "/minio/admin/v3/inspect-data", query={"volume": bucket, "file": pattern})
     try:
@@ -41,7 +46,9 @@ def stored_keys(client: S3Client, bucket: str, prefix: str) -> set[str]:
             names = archive.namelist()
     except (InvalidTag, ValueError, NotImplementedError, zipfile.BadZipFile) as error:
         client.close()
-        raise Corrupt("BadAnswer", f"the answer to inspect-data cannot be read: {error!r}") from error
+        raise Corrupt(
+            "BadAnswer", f"MinIO's response to the admin call inspect-data cannot be decoded: {error!r}"
+        ) from error
     folders = [f"{name.removesuffix(_FORMAT_FILE)}{bucket}/" for name in names if name.endswith(_FORMAT_FILE)]
     return {
         re.sub(r"__XLDIR__\Z", "/", name[len(folder) :].removesuffix(f"/{KEY_FILE}"))
@@ -52,8 +59,11 @@ def stored_keys(client: S3Client, bucket: str, prefix: str) -> set[str]:
 
 
 def _end_of_archive(response: Response) -> bytes:
-    """The body has the byte 1, a key, and sealed pieces as in `api.operator.minio.admin.encryption`, with a nonce of
-    zeros."""
+    """Decrypt and return the last part of the zip archive in an `inspect-data` response.
+
+    The body consists of the byte 1, a key, and encrypted pieces in the format of `api.operator.minio.admin.encryption`,
+    with a nonce of zeros.
+    """
     cipher = AESGCM(response.beginning(33)[1:])
     tag = cipher.encrypt(bytes(12), b"", None)
     pieces = deque(enumerate(_sealed_pieces(response), 1), _PIECES_MAX)
@@ -66,6 +76,7 @@ def _end_of_archive(response: Response) -> bytes:
 
 
 def _sealed_pieces(response: Response) -> Iterator[bytes]:
-    """A body that breaks lacks its last piece, which the cipher detects."""
+    """Yield the encrypted pieces of a response body. A truncated body lacks its final piece, which decryption
+    detects."""
     while piece := response.beginning(_SEALED_BYTES):
         yield piece

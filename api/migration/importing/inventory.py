@@ -1,8 +1,8 @@
-"""What a bucket has at the source, during one pass.
+"""The keys and versions of a source bucket, as listed for one import pass.
 
 Listings of other stores cannot be trusted. SeaweedFS 4.18, for example, lists objects out of order, and lists versions
-with other ETags than HEAD returns. So the inventory joins the listings of versions and of objects, and sorts them in a
-temporary file. Where a listing may be wrong, HEAD decides (`Inventory.look_up`).
+with different ETags than HEAD returns. So the inventory merges the listing of versions with the listing of objects, and
+sorts the result in a temporary file. Where a listing may be wrong, a HEAD request decides (`Inventory.look_up`).
 """
 
 import contextlib
@@ -38,7 +38,8 @@ from api.protocols.s3.formats.replication import ACCEPTS_REPLICAS
 from cluster.errors import Corrupt, Refused, TrilithError
 
 UNLISTED = ""
-"""The version id of an object in a versioned bucket that only the listing of objects shows."""
+"""The placeholder version id of an object in a versioned bucket that appears in ListObjectsV2, but not in
+ListObjectVersions."""
 
 _ROWS = 1000
 _NOT_SUPPORTED = ("400", "405", "501")
@@ -48,24 +49,30 @@ _decode = msgspec.json.Decoder(Version).decode_lines
 
 
 class Addition(NamedTuple):
-    """The only change of a key since it had the `earlier` versions is a new version with this id."""
+    """A change that added exactly one version, `version_id`, to a key that previously had the versions in `earlier`."""
 
     earlier: Versions
     version_id: str
 
 
 class Inventory(Scratch):
-    """The keys of one bucket with their versions. Thread-safe. All methods may raise Refused (CannotRecord).
+    """The keys of one source bucket, with their versions. Thread-safe.
 
-    `state` is the versioning to copy. `versioned` means that its versions are read by their ids. `notes` names what
-    the source did not show. `hides_versions` means that the bucket may have versions that are not in the inventory.
-    `is_partial` means the same, except that a bucket counts as unversioned if nothing shows that it has versions.
-    `damaged` names the keys with versions that the source cannot read.
+    * `state` is the versioning state to copy.
+    * `versioned` means that versions are read by their ids.
+    * `notes` has a report line for each kind of data that the source did not reveal.
+    * `hides_versions` means that the bucket may have versions that are not in the inventory.
+    * `is_partial` means the same, except that a bucket is assumed to be unversioned if nothing indicates versions.
+    * `damaged` lists the keys with versions that the source cannot read.
+
+    All methods raise Refused (CannotRecord) if the temporary file cannot be written.
     """
 
     def __init__(self, client: S3Client, bucket: str, only: Mapping[str, Addition | None] | None = None) -> None:
-        """List the whole bucket. If `only` names some keys of a MinIO, nothing is listed until `read_keys`. Raises the
-        errors of the source."""
+        """List the entire bucket, and raise the errors of the source if that fails.
+
+        If `only` selects some keys of a MinIO bucket, nothing is listed until `read_keys` is called.
+        """
         super().__init__("CREATE TABLE keys (key TEXT PRIMARY KEY, versions TEXT) WITHOUT ROWID")
         self.only = only
         self.bucket = bucket
@@ -75,7 +82,7 @@ class Inventory(Scratch):
         self._count = 0
         self._is_ordered = True
         self._has_ids = False
-        self._newest = ("", "")  # the date and the key of an object
+        self._newest = ("", "")  # the date and key of the newest object
         self._list = list_versions
         try:
             if only is None:
@@ -88,7 +95,7 @@ class Inventory(Scratch):
             raise
 
     def __iter__(self) -> Iterator[tuple[str, Versions]]:
-        """Each key with its versions, sorted by UTF-8 bytes."""
+        """Yield each key with its versions, in UTF-8 byte order."""
         last, query = "", "SELECT key, versions FROM keys WHERE key > ? ORDER BY key LIMIT ?"
         while True:
             rows = self.execute(query, last, _ROWS)
@@ -100,14 +107,15 @@ class Inventory(Scratch):
 
     @property
     def is_empty(self) -> bool:
-        """Whether the source has listed nothing."""
+        """Whether the source's listing of the bucket was empty."""
         return not self._count
 
     def look_up(self, client: S3Client, key: str, seen: Versions, copied: Container[str]) -> Versions:
-        """Ask the source again for the versions of a key, which were `seen` earlier, and correct the inventory.
+        """List the versions of a key again, update the inventory, and return them. `seen` has the versions from the
+        earlier listing.
 
-        HEAD confirms each version, except for those that cannot change and whose marks are in `copied`. Raises
-        Corrupt (BadListing) for a version that HEAD does not find although the source goes on listing it.
+        Each version is confirmed with HEAD, unless it is immutable and its mark is in `copied`. Raises Corrupt
+        (BadListing) if HEAD does not find a version that the source still lists.
         """
         listed = tuple(one for one in self._list_key(client, key) if not one.damage) or seen
         if not self.versioned:
@@ -118,15 +126,15 @@ class Inventory(Scratch):
                 found.append(version)
             elif (shown := self.head(client, key, version.version_id)) is not None:
                 found.append(_corrected(version, shown))
-            elif version.size or not key.endswith("/"):  # a store with real folders may list one that is no object
+            elif version.size or not key.endswith("/"):  # stores with real folders may list a folder as a key
                 gone.add(version)
         if gone and not gone.isdisjoint(self._list_key(client, key)):
-            raise Corrupt("BadListing", "the source lists it, but answers 404 when it is read")
+            raise Corrupt("BadListing", "the source lists this object, but returns 404 when it is read")
         self._replace(key, found)
         return tuple(found)
 
     def head(self, client: S3Client, key: str, version_id: str) -> Version | None:
-        """A version as HEAD shows it, None if it is gone."""
+        """Look up a version with a HEAD request. Return None if the version does not exist."""
         is_current = version_id == UNLISTED or (version_id == NULL and not self.versioned)
         return head(client, self.bucket, key, None if is_current else version_id)
 
@@ -148,10 +156,15 @@ class Inventory(Scratch):
             self._list = list_objects
             self.hides_versions = bool(state) or (state is None and status_of(error) == "403")
         if self.hides_versions:
-            self.notes.append(f"{self.bucket}: older versions, if there are any: the source refuses to list them")
+            self.notes.append(
+                f"{self.bucket}: older versions, if any, cannot be copied, because the source refuses to list them"
+            )
         if self.hides_versions and state:
-            # With versioning here, deleting a copy would bring back the copy that it replaced.
-            self.notes.append(f"{self.bucket}: versioning: it is {state} at the source; enable it after the move")
+            # Leave versioning off in this cluster. Otherwise, deleting a copy would bring back the copy that it
+            # replaced.
+            self.notes.append(
+                f"{self.bucket}: versioning: it is {state} at the source; enable it in this cluster after the migration"
+            )
             state, self.is_partial = "", True
         self.state = state or ("Enabled" if self._has_ids else "")
         self.versioned = bool(self.state) and self._list is not list_objects
@@ -166,9 +179,15 @@ class Inventory(Scratch):
         except TrilithError as error:
             if self._list is list_objects or not _is_answer(error):
                 raise
-            self.notes.append(f"{self.bucket}: objects that only ListObjectsV2 shows: it fails with {error.code}")
+            self.notes.append(
+                f"{self.bucket}: ListObjectsV2 failed with {error.code}, so objects that appear only in that listing "
+                "are not copied"
+            )
         if self.hides_versions and not self.is_partial and self._newest_has_id(client):
-            self.notes.append(f"{self.bucket}: versioning: objects at the source have version ids")
+            self.notes.append(
+                f"{self.bucket}: versioning: objects at the source have version ids, "
+                "but their versions cannot be listed"
+            )
             self.is_partial = True
         if self.versioned and has_pages and (not self._is_ordered or client.server.startswith("SeaweedFS")):
             self._list_each_key(client)
@@ -176,15 +195,15 @@ class Inventory(Scratch):
             self._add_hidden(client)
 
     def read_keys(self, client: S3Client, workers: Workers) -> None:
-        """Ask for the keys in `only`, several at a time. Raises the errors of the source."""
+        """Look up the keys in `only` at the source, in parallel. Raises the errors of the source."""
         keys = self.only or {}
         found = dict(workers.map(lambda stores, key: self._add_key(stores.source, key, keys[key]), keys))
-        if keys and not any(found.values()):  # `is_empty` is about the whole bucket
+        if keys and not any(found.values()):  # `is_empty` must describe the entire bucket, not just these keys
             page = client.document(path_of(self.bucket), {"versions": "", "max-keys": "1"})
             self._count = len(page.all("Version") + page.all("DeleteMarker"))
 
     def _add_key(self, client: S3Client, key: str, addition: Addition | None = None) -> bool:
-        """Ask MinIO for one key, and return whether it exists."""
+        """Look up one key in MinIO, store its versions in the inventory, and return whether it exists."""
         found = self._list_key(client, key, addition)
         if not found and (shown := head(client, self.bucket, key)) is not None:
             found = (replace(shown, version_id=UNLISTED if self.versioned else NULL),)
@@ -197,7 +216,7 @@ class Inventory(Scratch):
             current = current_in_minio(client, self.bucket, key)
             if current is None and not self.versioned:
                 return ()
-            if current is not None and current.tags is not None:  # HEAD alone shows no milliseconds
+            if current is not None and current.tags is not None:  # only listed entries have tags and millisecond dates
                 if not self.versioned:
                     return (current,)
                 if addition and addition.version_id == current.version_id:
@@ -205,28 +224,33 @@ class Inventory(Scratch):
         return versions_of(client, self.bucket, key, self._list)
 
     def _add_hidden(self, client: S3Client) -> None:
-        """Add the keys that MinIO's listings leave out, or note that they cannot be found."""
+        """Add the keys that MinIO omits from its listings. If the search for them fails, add a line to `notes`."""
         try:
             for prefix in self._prefixes():
                 stored = stored_keys(client, self.bucket, prefix)
                 if not stored and any(one.key != prefix for one in self._list(client, self.bucket, prefix)):
-                    raise Corrupt("BadAnswer", "inspect-data does not show the listed keys")
+                    raise Corrupt(
+                        "BadAnswer", "MinIO's admin call inspect-data did not return the keys that MinIO lists"
+                    )
                 for key in sorted(filter(self.is_hidden, stored)):
-                    # No prefix lists a hidden key whose name is the beginning of `xl.meta`.
+                    # MinIO never lists a hidden key whose last path segment is a prefix of `xl.meta`, whatever prefix
+                    # is requested.
                     if not self._add_key(client, key) and KEY_FILE.startswith(key.rpartition("/")[2] or "/"):
                         self.damaged.add(f"{self.bucket}/{key}", "MinIO does not list the versions of this deleted key")
         except TrilithError as error:
             if not _is_answer(error):
                 raise
-            if status_of(error) != "501":  # the layout of plain files lacks the call, and cannot have such keys
+            if status_of(error) != "501":  # MinIO's `fs` layout has neither this call nor hidden keys
                 self.hides_versions = self.is_partial = True
                 self.notes.append(
-                    f"{self.bucket}: keys such as a/b below an object a, if there are any: MinIO does not list them, "
-                    f"and the search for them, which needs the right admin:InspectData, fails with {error.code}"
+                    f"{self.bucket}: if an object `a` exists, keys such as `a/b` may be missing, because MinIO does "
+                    "not list them. The search for such keys needs the permission admin:InspectData, "
+                    f"and failed with {error.code}"
                 )
 
     def is_hidden(self, key: str) -> bool:
-        """Whether the inventory lacks a key that MinIO would not list, because an object has the name of its folder."""
+        """Return whether a key is missing from the inventory because MinIO hides it. MinIO does not list a key if one
+        of its parent folders has the same name as an object."""
 
         def is_listed(name: str) -> bool:
             return bool(self.execute("SELECT 1 FROM keys WHERE key = ?", name))
@@ -234,7 +258,8 @@ class Inventory(Scratch):
         return not is_listed(key) and any(is_listed(key[:at]) for at, letter in enumerate(key) if letter == "/")
 
     def _prefixes(self) -> Iterator[str]:
-        """Prefixes of at most `KEYS_PER_CALL_MAX` listed keys each, which together cover all that listed keys hide."""
+        """Yield prefixes that together cover all keys that may be hidden. Each prefix matches at most
+        `KEYS_PER_CALL_MAX` listed keys."""
         query = "SELECT key FROM keys WHERE key >= ? ORDER BY key LIMIT 1 OFFSET ?"
         waiting = [""]
         while waiting:
@@ -249,13 +274,19 @@ class Inventory(Scratch):
             waiting += (each for each in longer if not each.endswith("//"))
 
     def _list_each_key(self, client: S3Client) -> None:
-        """List each key separately. A store that does not list in key order skips versions between two pages, but
-        shows them in the listing of a single key. A key that no listing shows stays unknown."""
+        """List the versions of each known key with a separate request.
+
+        A store that does not list in key order skips versions between two pages, but includes them in the listing of a
+        single key. A key that appears in no listing remains unknown.
+        """
         for key, seen in self:
             if len(found := versions_of(client, self.bucket, key)) >= len(seen) and found != seen:
                 self._replace(key, found)
         self.hides_versions = self.is_partial = True
-        self.notes.append(f"{self.bucket}: versions of deleted objects, if the source leaves them out of its listing")
+        self.notes.append(
+            f"{self.bucket}: versions of deleted objects may be missing, because the source can omit them from its "
+            "listing"
+        )
 
     def _replace(self, key: str, versions: Sequence[Version]) -> None:
         with self._using() as database:
@@ -264,7 +295,7 @@ class Inventory(Scratch):
                 database.execute("INSERT INTO keys VALUES (?, ?)", (key, "".join(map(_line, reversed(versions)))))
 
     def _read_state(self, client: S3Client) -> Versioning | None:
-        """The state of versioning, None if the source does not show it."""
+        """Return the bucket's versioning state, or None if the source does not reveal it."""
         try:
             state = versioning(client, self.bucket)
         except TrilithError as error:
@@ -272,16 +303,16 @@ class Inventory(Scratch):
                 return ""
             if not _is_answer(error):
                 raise
-            self.notes.append(f"{self.bucket}: versioning: it cannot be read at the source ({error.code})")
+            self.notes.append(f"{self.bucket}: versioning: the setting cannot be read at the source ({error.code})")
             return None
         if state is None:
             raise Refused("NoSuchBucket", f"the source has no bucket {self.bucket!r}")
         return state
 
     def _newest_has_id(self, client: S3Client) -> bool:
-        """Whether the newest object has a version id, which proves versioning. HEAD shows the id even to a key that may
-        only read objects."""
-        with contextlib.suppress(Refused):  # the copy reports an object that cannot be read
+        """Return whether the newest object has a version id, which proves that the bucket has versioning. HEAD returns
+        the id even to an access key that may only read objects."""
+        with contextlib.suppress(Refused):  # an unreadable object is reported later, when it is copied
             shown = head(client, self.bucket, key) if (key := self._newest[1]) else None
             return shown is not None and shown.version_id != NULL
         return False
@@ -296,12 +327,13 @@ class Inventory(Scratch):
                 self._count += 1
                 self._is_ordered, last = self._is_ordered and last <= version.key, version.key
                 self._has_ids |= version.version_id != NULL
-                if not version.key.endswith("/"):  # MinIO gives a folder no id
+                if not version.key.endswith("/"):  # MinIO assigns no version id to a folder object
                     self._newest = max(self._newest, (version.modified, version.key))
                 yield version.key, _line(version)
 
         with self._using() as database:
-            database.executemany(f"INSERT INTO keys VALUES (?, ?) ON CONFLICT DO {on_conflict}", rows())  # noqa: S608 - constants
+            # constants.
+            database.executemany(f"INSERT INTO keys VALUES (?, ?) ON CONFLICT DO {on_conflict}", rows())  # noqa: S608
 
 
 def _is_trilith(client: S3Client, bucket: str) -> bool:
@@ -311,7 +343,8 @@ def _is_trilith(client: S3Client, bucket: str) -> bool:
 
 
 def _is_answer(error: TrilithError) -> bool:
-    """Whether the source has responded, so that it may still serve other requests."""
+    """Return whether an error came from a response of the source, which means that the source may still serve other
+    requests."""
     return isinstance(error, Corrupt) or bool(status_of(error))
 
 
@@ -320,7 +353,8 @@ def _line(version: Version) -> str:
 
 
 def _corrected(listed: Version, shown: Version) -> Version:
-    """A listed version with the ETag and size that HEAD shows. It keeps the mark from its listing, if it has one."""
+    """Return a listed version with the ETag and size from a HEAD request. If the version came from a listing, its mark
+    in the record stays the same."""
     if listed.version_id == UNLISTED:
         return shown
     if not listed.modified:

@@ -1,7 +1,8 @@
-"""Copies the configurations of S3 Inventory, without their schedules.
+"""Copies S3 Inventory configurations, but leaves their schedules disabled.
 
-A report would add objects to a bucket that the import still compares with its source. It would also be written with the
-permissions of the import, to a place that somebody else has chosen. So a person turns each schedule on.
+An inventory report would add objects to a bucket that the import is still comparing with its source. The report would
+also be written with the permissions of the import, to a destination that somebody else chose. So an administrator must
+enable each schedule.
 """
 
 from collections.abc import Iterator
@@ -19,7 +20,8 @@ from cluster.errors import Refused
 
 
 def copy_inventories(target: S3Client, record: Record, bucket: str, document: bytes) -> Iterator[str]:
-    """Copy the inventories in the source's list, and yield a line for each that does not yet work as it does there."""
+    """Copy the S3 Inventory configurations in `document`. Yield a report line for each configuration that does not yet
+    work as it does at the source."""
     try:
         listed = xml.parse(document, LIST_ROOT)
     except Refused as error:
@@ -31,15 +33,16 @@ def copy_inventories(target: S3Client, record: Record, bucket: str, document: by
         except Refused as error:
             why = reason_of(error)
         if why:
-            yield f"{bucket}: the inventory {element.value('Id')}: {why}"
+            yield f"{bucket}: inventory configuration {element.value('Id')}: {why}"
     if listed.value("IsTruncated") == "true":
-        yield f"{bucket}: the inventories after the first {len(listed.all(ROOT))}"
+        yield f"{bucket}: only the first {len(listed.all(ROOT))} inventory configurations were copied"
 
 
 def _copy(target: S3Client, record: Record, bucket: str, element: xml.Node) -> str:
-    """Store an inventory unless somebody has set or removed it in this cluster. Returns what is left to do."""
+    """Store an inventory configuration, unless somebody has changed or removed it in this cluster. Return what is left
+    for the user to do, or an empty string."""
     given = parse_configuration(element)
-    # The id of an account belongs to the other store.
+    # Drop the account id, which is only meaningful in the source store.
     wanted = replace(given, is_enabled=False, destination=InventoryDestination(replace(given.target, account_id="")))
     name = f"inventory {given.id}"
     copied = record.setting(bucket, name)
@@ -49,11 +52,11 @@ def _copy(target: S3Client, record: Record, bucket: str, element: xml.Node) -> s
             return ""
         if present != wanted:
             if _text(present) != (_text(None) if copied is None else copied.copy):
-                return "it was set or removed in this cluster, and stays so"
+                return "it was set or removed in this cluster, so it is not overwritten"
             client.send_json("PUT", inventory_path(bucket, given.id), wanted).body()
             record.set_setting(bucket, name, CopiedSetting(_text(wanted), _text(wanted)))
     command = f"trilith inventory set {bucket} {given.id} --frequency {given.schedule.frequency.lower()}"
-    return f"its schedule; after the last import, `{command}` turns it on" if given.is_enabled else ""
+    return f"its schedule is disabled; after the last import, `{command}` turns it on" if given.is_enabled else ""
 
 
 def _text(configuration: InventoryConfiguration | None) -> str:

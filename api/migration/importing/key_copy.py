@@ -1,7 +1,7 @@
-"""Makes the versions of one key equal to the source's, or enters the key in the report with the reason.
+"""Updates the versions of one key to match the source. A key that fails is added to the report with the reason.
 
-A version is gone at the source only if HEAD says so. An error ends the bucket's import only if it is not about this key
-alone.
+A version counts as deleted at the source only if a HEAD request confirms it. An error aborts the bucket's import only
+if it affects more than this key.
 """
 
 import threading
@@ -35,17 +35,21 @@ from metaraft.protocol.locks import Lock
 from metaraft.protocol.originals import Original, is_version_id
 
 _READING_BATCH = threading.Lock()
-"""Threads that read small files side by side would pass the interpreter's lock around at each system call."""
+"""Lets only one thread at a time read a batch of small files. Concurrent readers would contend for the GIL at every
+system call."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyCopier:
-    """Copies keys of one bucket. Thread-safe.
+    """Copies the keys of one bucket. Thread-safe.
 
-    With `deletes`, a copy is deleted when the source has deleted its original. With `updates`, a copy gets the later
-    tags and locks of its original. `keeps_originals` means that this cluster accepts given ids and dates, and
-    `versioned_here` that the bucket here has or had versioning. `unsettle` is called with each key that the report
-    names. The other flags are passed to `Transfer`.
+    * With `deletes`, a copy is deleted when the source has deleted its original.
+    * With `updates`, later changes to the tags and locks of an original are applied to its copy.
+    * `keeps_originals` means that this cluster accepts the source's version ids and dates.
+    * `versioned_here` means that the bucket in this cluster has or had versioning.
+    * `unsettle` is called with each key that is reported as failed or conflicting.
+
+    The other flags are passed to `Transfer`.
     """
 
     inventory: Inventory
@@ -63,7 +67,7 @@ class KeyCopier:
     unsettle: Callable[[str], None]
 
     def copy(self, key: str, source: Versions, target: Versions, stores: Stores) -> None:
-        """Copy a key that was listed with these versions. Raises the errors that additional keys would get too."""
+        """Copy a key, given its listed versions in both stores. Raises only errors that would affect other keys too."""
         bucket = self.inventory.bucket
         is_unlisted = any(version.version_id == UNLISTED for version in source)
 
@@ -78,18 +82,22 @@ class KeyCopier:
                 self.record.add(bucket, key, difference.found)
                 copies.update(difference.found)
             if difference.conflict:
-                reason = "this cluster has another object of that name, which was not imported"
+                reason = "this cluster already has a different object with this key, which was not imported"
                 self._add_conflict(key, reason)
                 return
             stale = self._store(difference, here, copies, stores)
             self._drop_stale(key, replace(difference, stale=stale), {each.version_id for each in there}, copies, stores)
             if is_unlisted and there and not versions_of(stores.source, bucket, key):
-                raise Corrupt("BadListing", "the source does not list its versions; only the current one is copied")
+                raise Corrupt(
+                    "BadListing",
+                    "the source does not list the versions of this key, so only the current version was copied",
+                )
 
         self._retry(key, stores, attempt)
 
     def copy_batch(self, versions: Versions, stores: Stores) -> None:
-        """Copy new keys that have one `plain` version each. What the batch does not store is left to `copy`."""
+        """Copy new keys that each have one small (`plain`) version, in a single request. Keys that the batch does not
+        store are copied individually with `copy`."""
         bucket, puts, marks = self.inventory.bucket, {}, {}
         condition = {} if self.inventory.versioned else {"if-none-match": "*"}
         with _READING_BATCH:
@@ -102,7 +110,8 @@ class KeyCopier:
                 ):
                     puts[put.key] = put
                     marks[put.key] = mark_of_copy(original.version_id, version.etag), mark_of_source(version)
-        self.record.add_all(bucket, [(key, *pair) for key, pair in marks.items()])  # first, as in `_store`
+        # Record before writing, in case of a crash.
+        self.record.add_all(bucket, [(key, *pair) for key, pair in marks.items()])
         stored = send_batch(stores.target, bucket, [*puts.values()])
         for version in versions:
             if (headers := stored.get(key := version.key)) is None:
@@ -114,8 +123,11 @@ class KeyCopier:
             self.report.add_copied(version.size, read_twice=False)
 
     def compare_details(self, source: Version, copy: Version, stores: Stores, *, tags: bool, lock: bool) -> None:
-        """Compare the `tags` or the `lock` of a copy with its original, and update or report them. A retention is
-        never shortened, and a hold is never lifted. Raises the same errors as `copy`."""
+        """Compare the `tags` or the `lock` of a copy with its original, and update or report any difference.
+
+        A retention is never shortened, and a legal hold is never lifted. Raises only errors that would affect other
+        keys too.
+        """
         bucket, versioned, target = self.inventory.bucket, self.inventory.versioned, stores.target
         path, which = path_of(bucket, copy.key), {"versionId": copy.version_id}
 
@@ -127,22 +139,27 @@ class KeyCopier:
             if other is None and wanted == present:
                 return ""
             if not self.updates:
-                return "other tags or another lock at the source; --tags copies them"
+                return "different tags or a different object lock at the source; pass --tags to copy them"
             if other is not None:
                 put_document(target, path, which | {"tagging": ""}, tagging_document(other), self._quiet)
             if raise_lock(target, path, which, present, wanted, self._quiet) or other is not None:
                 self.report.add_retagged()
             if wanted == present or wanted == lock_of(target, bucket, copy):
                 return ""
-            return "a weaker lock at the source; an import neither lifts a hold nor shortens a retention"
+            return "a weaker lock at the source; an import never lifts a legal hold or shortens a retention"
 
         def attempt(_: bool) -> None:
-            with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # deleted after it was listed
+            with suppress_refused("NoSuchKey", "NoSuchVersion", "Http404"):  # the version was deleted after the listing
                 if what := difference():
                     self.report.add_unequal()
-                    self._add_conflict(copy.key, f"the version {copy.version_id} has {what}")
+                    self._add_conflict(copy.key, f"version {copy.version_id} has {what}")
 
-        self._retry(source.key, stores, attempt, "its tags or lock: " if lock else "its tags: ")
+        self._retry(
+            source.key,
+            stores,
+            attempt,
+            "cannot compare or update its tags or object lock: " if lock else "cannot compare or update its tags: ",
+        )
 
     def _add_conflict(self, key: str, reason: str) -> None:
         self.unsettle(key)
@@ -155,22 +172,28 @@ class KeyCopier:
             self.report.add_failed(f"{bucket}/{key}", f"{error.code}: {about}{with_advice(error.message)}")
 
     def _store(self, difference: Difference, here: Versions, copies: Mapping[str, str], stores: Stores) -> Versions:
-        """Store the missing versions, and return the stale copies that they have not replaced."""
+        """Store the missing versions, and return the stale copies that were not overwritten in the process."""
         bucket, versioned = self.inventory.bucket, self.inventory.versioned
         condition = self._quiet | ({} if versioned else _unchanged(here))
         originals = self._originals(difference)
         stale = {each.version_id: each for each in difference.stale}
-        # A key has each id once, and the last write is its newest version. So a copy at a wrong position must go.
+        # Version ids are unique within a key, and the last write becomes the newest version. So a copy at the wrong
+        # position must be deleted before it can be written again.
         ids = {one.version_id for one in originals.values() if one and versioned}
         misplaced = {name: stale.pop(name) for name in ids & stale.keys()}
         for copy in misplaced.values():
             if self.has_lock and not copy.marker and lock_of(stores.target, bucket, copy) != Lock(None, None):
-                raise Refused("ObjectLocked", f"its version {copy.version_id} must be copied again, but is locked here")
+                raise Refused(
+                    "ObjectLocked",
+                    f"version {copy.version_id} must be copied again, but it is protected by object lock in this "
+                    "cluster",
+                )
         for version, original in originals.items():
             source, recorded = mark_of_source(version), ""
             before = misplaced.get(version.version_id)
-            if before and (before.version_id != NULL or has_id_and_date(version, before)):  # else the write replaces it
-                with suppress_refused("VersionIdTaken"):  # shows that the source still serves the version
+            # Otherwise it is overwritten.
+            if before and (before.version_id != NULL or has_id_and_date(version, before)):
+                with suppress_refused("VersionIdTaken"):  # a trial copy proves that the source still serves the version
                     self._transfer(version, original, condition, stores)
                 self._delete(replace(before, etag=""), stores)
             elif (
@@ -179,7 +202,8 @@ class KeyCopier:
                 and not difference.foreign
                 and (mark := mark_of_copy(original.version_id, version.etag)) not in copies
             ):
-                # After a kill, a copy without a record would seem to be a client's object once its original changes.
+                # Record the copy before writing it. After a crash, an unrecorded copy would be mistaken for a client's
+                # object once its original changes.
                 self.record.add(bucket, version.key, [(recorded := mark, source)])
             try:
                 copied = self._transfer(version, original, condition, stores)
@@ -194,7 +218,7 @@ class KeyCopier:
         return tuple(stale.values())
 
     def keeps_ids(self, difference: Difference) -> bool:
-        """Whether the copies of all missing versions get the ids of their originals."""
+        """Return whether the copies of all missing versions will keep the ids of their originals."""
         return all(one and one.version_id for one in self._originals(difference).values())
 
     def _originals(self, difference: Difference) -> dict[Version, Original | None]:
@@ -202,7 +226,8 @@ class KeyCopier:
         return {version: self._original(version, foreign) for version in difference.missing}
 
     def _original(self, version: Version, foreign: set[str]) -> Original | None:
-        """The id, date and ETag for the copy of a version. `foreign` has the ids that a copy must not replace."""
+        """Return the id, date and ETag that the copy of a version should get, or None if this cluster does not accept
+        them. `foreign` lists the ids that a copy must not overwrite."""
         if not self.keeps_originals:
             return None
         name, etag = version.version_id, version.etag
@@ -242,17 +267,20 @@ class KeyCopier:
     def _drop_stale(
         self, key: str, difference: Difference, listed: set[str], copies: Mapping[str, str], stores: Stores
     ) -> None:
-        """Delete or count the copies whose originals are gone or were copied again. `listed` has the version ids at the
-        source. Raises Corrupt (BadListing) for an original that exists but is not listed."""
+        """Delete or count the copies whose originals were deleted or copied again. `listed` contains the version ids at
+        the source.
+
+        Raises Corrupt (BadListing) if an original exists but is not listed.
+        """
         bucket = self.inventory.bucket
         for version in difference.stale:
             mark = mark_of_copy(version.version_id, version.etag)
             original = version_id_in(copies[mark])
             if original not in listed and self.inventory.head(stores.source, key, original) is not None:
-                raise Corrupt("BadListing", f"the source has the version {original}, but does not list it")
+                raise Corrupt("BadListing", f"the source has version {original}, but omits it from its listing")
             is_replaced = bool(difference.missing) and not self.inventory.versioned
             if is_replaced and version.unreadable:
-                continue  # the new copy may have the same record
+                continue  # keep the record entry, which the new copy may share
             if not self.deletes:
                 if not is_replaced:
                     self.report.add_outdated()
@@ -263,7 +291,10 @@ class KeyCopier:
                 except Refused as error:
                     if (lock := (error.detail or {}).get("lock")) is None:
                         raise
-                    reason = f"ObjectLocked: it is gone at the source, but stays here{lock}"
+                    reason = (
+                        "ObjectLocked: the version was deleted at the source, but cannot be deleted in this "
+                        f"cluster{lock}"
+                    )
                     self.unsettle(key)
                     self.report.add_failed(f"{bucket}/{key} version {version.version_id}", reason)
                     continue
@@ -277,10 +308,11 @@ class KeyCopier:
 
     @property
     def _quiet(self) -> dict[str, str]:
-        """The header that suppresses the event of a change, because the source has sent that event already."""
+        """The header that suppresses this cluster's event notification for a change. The source has already sent that
+        event."""
         return {QUIET: "true"} if self.keeps_originals else {}
 
 
 def _unchanged(versions: Versions) -> dict[str, str]:
-    """The conditional header that makes a write fail if a client has stored another object meanwhile."""
+    """Return the conditional header that makes a write fail if a client has stored another object since the listing."""
     return {"If-Match": f'"{versions[-1].etag}"'} if versions else {"If-None-Match": "*"}

@@ -1,6 +1,6 @@
-"""The part of another store's lifecycle rules that this cluster can have. Pure.
+"""Reduces another store's lifecycle rules to the parts that this cluster supports. Does no I/O.
 
-Only actions are left out, or whole rules, and never a condition. So the copy deletes no more than the original.
+Only actions or entire rules are omitted, never a condition. So the copied rules delete no more than the originals.
 """
 
 from api.core.operations.lifecycle.configuration import Configuration, Rule
@@ -10,15 +10,21 @@ from cluster.errors import Refused
 from metaraft.protocol.commands.lifecycle import is_colder
 
 _LEFT_OUT = {
-    "DelMarkerExpiration": "MinIO's removal of all versions behind a delete marker (DelMarkerExpiration)",
-    "ExpiredObjectAllVersions": "MinIO's expiry of old versions with the current one (ExpiredObjectAllVersions)",
+    "DelMarkerExpiration": (
+        "MinIO's action DelMarkerExpiration, which removes all versions behind a delete marker, is not supported"
+    ),
+    "ExpiredObjectAllVersions": (
+        "MinIO's option ExpiredObjectAllVersions, which expires old versions together with the current version, "
+        "is not supported"
+    ),
 }
 _TRANSITIONS = ("Transition", "NoncurrentVersionTransition")
 _ACTIONS = (*_TRANSITIONS, "Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 
 
 def copyable(document: bytes, *, transitions: bool = True) -> tuple[bytes, list[str]]:
-    """The document to set, which is empty if no rule is left, and a line for each thing that it lacks."""
+    """Return the supported part of a lifecycle configuration, and a report line for each omitted part. The returned
+    document is empty if no rule is left."""
     try:
         nodes = xml.parse(document, ROOT).all("Rule")
     except Refused as error:
@@ -43,7 +49,8 @@ def _parsed(rule: xml.Node) -> tuple[Rule, ...]:
 
 
 def _strip_refused(rule: xml.Node) -> list[str]:
-    """Remove and name each action that this cluster refuses together with the conditions and the earlier actions."""
+    """Remove each action that this cluster rejects in combination with the rule's conditions and earlier actions.
+    Return a report line for each removed action."""
     actions, lines = [child for child in rule.children if child.name in _ACTIONS], []
     rule.children = [child for child in rule.children if child.name not in _ACTIONS]
     for action in sorted(actions, key=lambda one: one.name in _TRANSITIONS):
@@ -57,20 +64,21 @@ def _strip_refused(rule: xml.Node) -> list[str]:
 
 
 def _strip(node: xml.Node) -> list[str]:
-    """Remove the actions that this cluster lacks, and name those that had an effect."""
+    """Remove the MinIO-specific actions from an element, and return descriptions of those that had an effect."""
     found = [child for child in node.children if child.name in _LEFT_OUT]
     node.children = [child for child in node.children if child.name not in _LEFT_OUT]
     return [*{_LEFT_OUT[child.name]: None for child in found if child.children or child.text.strip() == "true"}]
 
 
 def _strip_transitions(rule: xml.Node, *, keep: bool) -> list[str]:
-    """Remove and name the transitions, or with `keep` only those to a tier whose name is none of S3's classes."""
+    """Remove a rule's transitions, and return a report line for each. With `keep`, remove only the transitions to a
+    tier that is not an S3 storage class."""
     lines = []
     for node in (node for name in _TRANSITIONS for node in rule.all(name) if node.children):
         to = node.value("StorageClass") or ""
         if not (keep and is_colder(to, "STANDARD")):
             node.children = []
-            lines.append(f"its transition to {to!r}, which is no storage class of this cluster")
+            lines.append(f"its transition to {to!r} is left out, because this cluster has no such storage class")
     return lines
 
 

@@ -1,4 +1,4 @@
-"""Lists the versions or the objects in a bucket, with one page in memory at a time."""
+"""Lists the versions or objects in a bucket, keeping only one page in memory at a time."""
 
 import contextlib
 import heapq
@@ -23,20 +23,24 @@ NULL = "null"
 """The version id of objects that were stored without versioning."""
 
 CUSTOMER_KEY = "SSE-C"
-"""The `encryption` of a version whose key only its client has."""
+"""The value of `Version.encryption` for a version that is encrypted with a client's own key (SSE-C)."""
 
 PAGE_KEYS = 1000
 
 _KEY_PAGE_KEYS = 20
-"""The first page for one key is short, because many other keys may begin with that key."""
+"""The size of the first page when the versions of a single key are listed. It is small, because many other keys may
+have that key as their prefix."""
 _MINIO_OWNER = "02d6176db174dc93cb1b899f7c6078f08654445fe8cf1b6ce98d8855f66bdbf4"
-"""The owner of all objects in every MinIO."""
+"""The fixed owner id that every MinIO server reports for all objects."""
 _DETAILS = {"metadata": "true"}
 
 
 class Plain(msgspec.Struct, frozen=True, array_like=True):
-    """All that a copy needs of a small version whose bytes are in local files as they are, and whose ETag is their MD5.
-    Each of the `spans` has a drive, a file on that drive, an offset and a size."""
+    """The headers and file locations of a small version that can be copied directly from local files.
+
+    The version is stored without compression or encryption, and its ETag is the MD5 of its content. Each entry of
+    `spans` consists of a drive, a file on that drive, an offset and a size.
+    """
 
     headers: dict[str, str]
     spans: list[tuple[bytes, str, int, int]]
@@ -44,12 +48,16 @@ class Plain(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """A version of an object, or a delete marker, which has neither size nor ETag.
+    """A listed version of an object, or a delete marker (`marker`), which has neither size nor ETag.
 
-    `listed_etag` is the ETag of the listing, and is set when HEAD has replaced `etag`. Only `list_copies` finds
-    that a version is `unreadable`. `damage` says why the source cannot read the version. `tags` (see `tags_text`)
-    and `locked`, which means that the version has or had a lock, are None if the listing does not show them.
-    The same holds for `encryption`, which is `AES256`, `aws:kms`, `CUSTOMER_KEY` or empty.
+    * `listed_etag` keeps the ETag from the listing after a HEAD request has replaced `etag`.
+    * `unreadable` means that this cluster cannot read the version. Only `list_copies` sets it.
+    * `damage` is the reason why the source cannot read the version.
+    * `tags` has the format of `tags_text`.
+    * `locked` means that the version has or had an object lock.
+    * `encryption` is `AES256`, `aws:kms`, `CUSTOMER_KEY` or empty.
+
+    `tags`, `locked` and `encryption` are None if the listing does not include them.
     """
 
     key: str
@@ -68,43 +76,47 @@ class Version:
 
     @property
     def modified_ms(self) -> int | None:
-        """The time of its last change in Unix milliseconds, None if it cannot be read."""
+        """The modification time in Unix milliseconds, or None if it cannot be parsed."""
         if (found := parse_iso_ms(self.modified)) is None:
-            with contextlib.suppress(ValueError, OverflowError):  # HEAD shows a date of HTTP
+            with contextlib.suppress(ValueError, OverflowError):  # a HEAD response has an HTTP date, not ISO 8601
                 return int(parsedate_to_datetime(self.modified).timestamp()) * 1000
         return found
 
     @property
     def modified_s(self) -> float:
-        """The time of its last change in Unix seconds, infinite if it cannot be read."""
+        """The modification time in Unix seconds, or infinity if it cannot be parsed."""
         return (parse_iso_ms(self.modified) or math.inf) / 1000
 
 
 type Versions = tuple[Version, ...]
-"""The versions of one key, the oldest first."""
+"""The versions of one key, oldest first."""
 
 
 class ListsItself(ABC):
-    """A client that lists without requests. Its listings are complete, so the import trusts them."""
+    """A client that lists buckets and versions directly, without S3 requests. Its listings are complete, so the import
+    trusts them."""
 
     @abstractmethod
     def buckets(self) -> Iterator[str]:
-        """The names of all buckets."""
+        """Yield the names of all buckets."""
 
     @abstractmethod
     def versions(self, bucket: str, prefix: str) -> Iterator[Version]:
-        """The versions of the key `prefix`, or of all keys if `prefix` is empty. Keys may have any order. The newest
-        version of a key comes first."""
+        """Yield the versions of the key `prefix`, or of all keys if `prefix` is empty. Keys may come in any order, and
+        each key's newest version comes first."""
 
 
 def tags_text(tags: Mapping[str, str]) -> str:
-    """Tags as a text that does not depend on their order."""
+    """Encode tags as a string that does not depend on their order."""
     return urlencode(sorted(tags.items())) if tags else ""
 
 
 def is_minio(client: S3Client, bucket: str) -> bool:
-    """Whether the client's last response came from MinIO. A proxy may replace the Server header, so the owner in a
-    listing counts too."""
+    """Return whether the client is connected to MinIO.
+
+    This checks the Server header of the last response. A proxy may replace that header, so MinIO's fixed owner id in a
+    listing also counts.
+    """
     if client.server.startswith("MinIO"):
         return True
     with contextlib.suppress(TrilithError):
@@ -114,7 +126,8 @@ def is_minio(client: S3Client, bucket: str) -> bool:
 
 
 def list_buckets(client: S3Client) -> Iterator[str]:
-    """The names of all buckets. Raises Corrupt (BadListing) and the errors of the source."""
+    """Yield the names of all buckets. Raises Corrupt (BadListing) if the response is invalid, and the errors of the
+    source."""
     if isinstance(client, ListsItself):
         yield from client.buckets()
         return
@@ -124,56 +137,69 @@ def list_buckets(client: S3Client) -> Iterator[str]:
             page = client.document("/", query)
         except Refused as error:
             if status_of(error) == "403" and error.code == "AccessDenied":
-                message = "the key of the source may not list the buckets; name them after the URL"
+                message = (
+                    "the access key for the source is not allowed to list buckets; "
+                    "specify the bucket names after the URL"
+                )
                 raise Refused(error.code, message, detail=error.detail) from error
             raise
         if not page.name.startswith("ListAllMyBuckets"):
-            message = f"the source answers with {page.name!r} instead of its buckets"
-            raise Corrupt("BadListing", f"{message}; the URL must be its S3 endpoint, without the name of a bucket")
+            message = f"the source responded with {page.name!r} instead of a list of buckets"
+            raise Corrupt("BadListing", f"{message}; the URL must be the source's S3 endpoint, without a bucket name")
         found = page.find("Buckets")
         for bucket in () if found is None else found.children:
             yield bucket.value("Name") or ""
         if not (token := page.value("ContinuationToken")):
             return
         if token == query.get("continuation-token"):
-            raise Corrupt("BadListing", "the listing of the source's buckets does not continue")
+            raise Corrupt(
+                "BadListing",
+                "cannot list the source's buckets, because the source keeps returning the same continuation token",
+            )
         query = {"continuation-token": token}
 
 
 def list_versions(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
-    """ListObjectVersions, in the store's order. Raises Corrupt (BadListing) and the errors of the store."""
+    """Yield the versions from ListObjectVersions, in the store's order. Raises Corrupt (BadListing) if a page is
+    invalid, and the errors of the store."""
     if isinstance(client, ListsItself):
         return client.versions(bucket, prefix)
     return _pages(client, bucket, {"versions": ""}, prefix)
 
 
 def list_details(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
-    """As `list_versions`, for MinIO and Trilith, which can also list tags."""
+    """Yield the versions in a bucket together with their tags. Only MinIO and Trilith support this kind of listing."""
     return _pages(client, bucket, {"versions": "", **_DETAILS}, prefix, first_keys=_KEY_PAGE_KEYS)
 
 
 def list_copies(
     client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False, after: str = ""
 ) -> Iterator[Version]:
-    """As `list_versions`, for this cluster, which also says what it cannot read. It starts after the key `after`."""
+    """Yield the versions in a bucket of this cluster, starting after the key `after`. Versions that the cluster cannot
+    read are flagged as `unreadable`."""
     kind = {"versions": ""} | (_DETAILS if tags else {}) | ({"key-marker": after} if after else {})
     return _pages(client, bucket, kind, prefix, CHECK_CONTENT, _KEY_PAGE_KEYS)
 
 
 def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
-    """ListObjectsV2, in the store's order. Raises Corrupt (BadListing) and the errors of the store."""
+    """Yield the objects from ListObjectsV2, in the store's order. Raises Corrupt (BadListing) if a page is invalid, and
+    the errors of the store."""
     return _pages(client, bucket, {"list-type": "2"}, prefix)
 
 
 def keys(
     client: S3Client, bucket: str, prefix: str = "", *, tags: bool = False, after: str = ""
 ) -> Iterator[tuple[str, Versions]]:
-    """Yield each key with its versions, sorted by UTF-8 bytes. Raises Corrupt (BadListing) if the store lists keys in
-    another order, because keys would then seem to be missing."""
+    """Yield each key in a bucket of this cluster with its versions, in UTF-8 byte order.
+
+    Raises Corrupt (BadListing) if the keys arrive in a different order, because keys would then appear to be missing.
+    """
     last: str | None = None
     for key, found in groupby(list_copies(client, bucket, prefix, tags=tags, after=after), lambda version: version.key):
         if last is not None and key <= last:
-            raise Corrupt("BadListing", f"{bucket} lists the key {key!r} after {last!r}")
+            raise Corrupt(
+                "BadListing", f"the listing of {bucket} is out of order: the key {key!r} comes after {last!r}"
+            )
         last = key
         yield key, tuple(found)[::-1]
 
@@ -181,14 +207,18 @@ def keys(
 def versions_of(
     client: S3Client, bucket: str, key: str, listing: Callable[[S3Client, str, str], Iterator[Version]] = list_versions
 ) -> Versions:
-    """The versions of one key, () if none is listed. A key comes before all others that begin with it."""
+    """Return the versions of one key, or () if none is listed. The listing can stop early, because a key sorts before
+    all other keys that begin with it."""
     found = takewhile(lambda version: version.key <= key, listing(client, bucket, key))
     return oldest_first(version for version in found if version.key == key)  # SeaweedFS also lists the parent folder
 
 
 def current_in_minio(client: S3Client, bucket: str, key: str) -> Version | None:
-    """The current version of a key with its details, None if there is none. MinIO answers both requests without reading
-    the key's folder, which takes 70 ms for 100,000 keys."""
+    """Return the current version of a key in MinIO with its tags, or None if the key does not exist.
+
+    MinIO serves the two requests that this uses without reading the key's folder, which would take 70 ms for 100,000
+    keys.
+    """
     if (shown := head(client, bucket, key)) is None:
         return None
     listed = next(_pages(client, bucket, {"list-type": "2", **_DETAILS}, key, first_keys=1), shown)
@@ -196,7 +226,7 @@ def current_in_minio(client: S3Client, bucket: str, key: str) -> Version | None:
 
 
 def oldest_first(listed: Iterable[Version]) -> Versions:
-    """The versions of one key in a listing, without repetitions."""
+    """Return the listed versions of one key in reverse order (oldest first), without duplicates."""
     unique: dict[str, Version] = {}
     for version in listed:
         unique.setdefault(version.version_id, version)
@@ -204,7 +234,7 @@ def oldest_first(listed: Iterable[Version]) -> Versions:
 
 
 def head(client: S3Client, bucket: str, key: str, version_id: str | None = None) -> Version | None:
-    """A version as HEAD shows it, by default the current one. None if the store says that there is none."""
+    """Look up a version, by default the current one, with a HEAD request. Return None if it does not exist."""
     query = {} if version_id is None else {"versionId": version_id}
     try:
         header = client.headers("HEAD", path_of(bucket, key), query=query).get
@@ -214,10 +244,10 @@ def head(client: S3Client, bucket: str, key: str, version_id: str | None = None)
         if status_of(error) == "405" and version_id is not None:
             return Version(key, version_id, "", marker=True)
         raise
-    if len(header("ETag", "")) >= 96 and key.endswith("/"):  # only MinIO's GET unseals the ETag of an encrypted folder
+    if len(header("ETag", "")) >= 96 and key.endswith("/"):  # MinIO decrypts an encrypted folder's ETag only for GET
         header = client.headers("GET", path_of(bucket, key), query=query).get
     if not (size := header("Content-Length", "")).isdecimal():
-        raise Corrupt("BadAnswer", f"HEAD of {bucket}/{key} has the length {size!r}")
+        raise Corrupt("BadAnswer", f"the response to HEAD {bucket}/{key} has the invalid Content-Length {size!r}")
     modified, etag = header("Last-Modified", ""), header("ETag", "").strip('"')
     return Version(key, version_id or header("x-amz-version-id") or NULL, modified, etag, int(size))
 
@@ -230,7 +260,8 @@ def _pages(
     headers: dict[str, str] | None = None,
     first_keys: int = 0,
 ) -> Iterator[Version]:
-    """With a prefix, the first page has `first_keys` entries, if that is given."""
+    """Yield the entries of all pages of a listing. If a prefix and `first_keys` are given, the first page is limited to
+    `first_keys` entries."""
     query = {"encoding-type": "url", "max-keys": str(PAGE_KEYS), **kind} | ({"prefix": prefix} if prefix else {})
     markers = {"max-keys": str(first_keys)} if prefix and first_keys else {}
     while True:
@@ -238,8 +269,10 @@ def _pages(
         namespace = page.tag[: page.tag.rfind("}") + 1]
         decode = unquote_plus if page.findtext(f"{namespace}EncodingType") == "url" else str
         kinds = {f"{namespace}{name}" for name in ("Version", "DeleteMarker", "Contents")}
-        if not page.tag.endswith("Result"):  # an error with the status 200 must not count as an empty bucket
-            raise Corrupt("BadListing", f"the listing of {bucket} is a document of the type {page.tag!r}")
+        if not page.tag.endswith("Result"):  # an error document with status 200 must not count as an empty bucket
+            raise Corrupt(
+                "BadListing", f"the response to a listing of {bucket} has the unexpected XML root element {page.tag!r}"
+            )
         nodes = [node for node in page if node.tag in kinds]
         entries = [_version(node, namespace, decode) for node in nodes]
         if sum(1 for _ in groupby(entries, lambda entry: entry.marker)) == 2:
@@ -254,16 +287,22 @@ def _pages(
             "continuation-token": page.findtext(f"{namespace}NextContinuationToken"),
         }
         following = {name: value for name, value in found.items() if value}
-        if not following and entries and "list-type" in kind:  # an old store answers as to ListObjects
+        if not following and entries and "list-type" in kind:  # an old store responds in the ListObjects V1 format
             following = {"marker": entries[-1].key}
         if following == markers or not following:
-            raise Corrupt("BadListing", f"the listing of {bucket} does not continue after {markers}")
+            raise Corrupt(
+                "BadListing",
+                f"cannot finish listing {bucket}, because the store returns no new continuation marker after {markers}",
+            )
         markers = following
 
 
 def _interleaved(entries: list[Version], latest: set[Version]) -> Iterator[Version]:
-    """Put each delete marker at its place among the versions of its key. Some stores list all versions of a page first
-    and then all markers, so that a deleted object would seem to exist."""
+    """Sort each delete marker into its position among the versions of its key.
+
+    Some stores list all versions of a page first and then all delete markers, so a deleted object would appear to
+    exist.
+    """
     by_key: dict[str, tuple[list[Version], list[Version]]] = {}
     for entry in entries:
         by_key.setdefault(entry.key, ([], []))[entry.marker != entries[0].marker].append(entry)
@@ -277,12 +316,14 @@ def _page(client: S3Client, bucket: str, query: dict[str, str], headers: dict[st
     except Corrupt:
         if "metadata" not in query:
             raise
-    # MinIO makes an element of each name of user metadata, even if XML does not allow the name.
+    # Retry without metadata. MinIO turns each user metadata name into an XML element, even if that produces invalid
+    # XML.
     return _page(client, bucket, {name: value for name, value in query.items() if name != "metadata"}, headers)
 
 
 def _read_page(client: S3Client, bucket: str, query: dict[str, str], headers: dict[str, str] | None) -> bytes:
-    """The client repeats a request that fails, but not one whose body breaks."""
+    """Fetch one page of a listing, and retry if its body is cut off. The client retries failed requests itself, but not
+    broken bodies."""
     for _ in range(ATTEMPTS - 1):
         response = client.call("GET", path_of(bucket), query=query, headers=headers)
         try:
@@ -293,21 +334,21 @@ def _read_page(client: S3Client, bucket: str, query: dict[str, str], headers: di
 
 
 def _parse(raw: bytes) -> ElementTree.Element:
-    """Parse a page of a listing. `api.protocols.s3.protocol.xml` would take five times as long, and parsing is most of
-    a pass."""
-    if b"<!DOCTYPE" in raw or b"\0" in raw:  # rules out XML entities, in any encoding
-        raise Corrupt("BadListing", "a listing has a DOCTYPE or zero bytes")
+    """Parse one page of a listing with ElementTree. `api.protocols.s3.protocol.xml` would take five times as long, and
+    parsing dominates the time of a pass."""
+    if b"<!DOCTYPE" in raw or b"\0" in raw:  # rejects XML entities, in any encoding
+        raise Corrupt("BadListing", "the XML of a listing contains a DOCTYPE or NUL bytes, which are not allowed")
     try:
-        return ElementTree.fromstring(raw)  # noqa: S314 - see above
+        return ElementTree.fromstring(raw)  # noqa: S314 - XML entities are rejected above
     except ElementTree.ParseError as error:
-        raise Corrupt("BadListing", f"a listing cannot be read: {error}") from error
+        raise Corrupt("BadListing", f"the XML of a listing cannot be parsed: {error}") from error
 
 
 def _version(node: ElementTree.Element, namespace: str, decode: Callable[[str], str]) -> Version:
     text = node.findtext
     key, size = text(f"{namespace}Key"), text(f"{namespace}Size") or "0"
     if not key or not size.isdecimal():
-        raise Corrupt("BadListing", f"a version in a listing has the key {key!r} and the size {size!r}")
+        raise Corrupt("BadListing", f"a listing has an invalid entry, with the key {key!r} and the size {size!r}")
     tags = locked = encryption = None
     if (metadata := node.find(f"{namespace}UserMetadata")) is not None:
         tags = text(f"{namespace}UserTags") or ""

@@ -1,4 +1,5 @@
-"""What an object has besides its bytes: headers, tags, lock and encryption are copied; the rest is reported."""
+"""Copies the metadata of an object: headers, tags, object lock and encryption. Other features are reported as not
+copied."""
 
 import contextlib
 import time
@@ -20,16 +21,16 @@ from metaraft.protocol.locks import Lock
 ENCRYPTION = "x-amz-server-side-encryption"
 
 OF_MINIO = "x-minio-meta-"
-"""The beginning of a second kind of user metadata, which only MinIO stores."""
+"""The header prefix of a second kind of user metadata, which only MinIO stores."""
 
 
 def describe(
     response: Response, client: S3Client, path: str, which: dict[str, str], *, has_acls: bool, has_lock: bool
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the headers for the copy, and the object's features that are not copied.
+    """Return the headers for the copy of an object, and the object's features that are not copied.
 
-    `response` is the source's response to a GET of `path` with the query `which`. `client` reads tags and the ACL.
-    `has_lock` means that the bucket in this cluster has object lock.
+    `response` is the source's response to a GET of `path` with the query `which`. `client` is used to read the tags and
+    the ACL. `has_lock` means that the bucket in this cluster has object lock.
     """
     given = {name.lower(): value for name, value in response.headers.items() if name.lower() != SNOWBALL}
     names = ("content-type", *CONTENT_HEADERS, REDIRECT)
@@ -57,7 +58,7 @@ def describe(
 def differing_tags(
     source: S3Client, target: S3Client, bucket: str, original: Version, copy: Version, *, versioned: bool
 ) -> dict[str, str] | None:
-    """The tags of the original, or None if its copy has the same. Raises the errors of both stores."""
+    """Return the tags of the original, or None if its copy has the same tags. Raises the errors of both stores."""
     path = path_of(bucket, original.key)
     wanted = _tags(source, path, {"versionId": original.version_id} if versioned else {})
     is_equal = tags_text(wanted) == copy.tags or wanted == _tags(target, path, {"versionId": copy.version_id})
@@ -66,7 +67,8 @@ def differing_tags(
 
 @contextlib.contextmanager
 def _if_shown(what: str, lost: list[str]) -> Iterator[None]:
-    """Add `what` to `lost` if the source refuses to show it. The object is copied without it."""
+    """Suppress the error if the source refuses to return the feature `what`, and add the feature to `lost`. The object
+    is then copied without it."""
     try:
         yield
     except (Refused, Corrupt) as error:
@@ -76,13 +78,14 @@ def _if_shown(what: str, lost: list[str]) -> Iterator[None]:
 
 def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
     tags = None
-    with suppress_refused("NoSuchTagSet", "NotImplemented"):  # AWS returns an empty set instead
+    with suppress_refused("NoSuchTagSet", "NotImplemented"):  # AWS returns an empty tag set instead of an error
         tags = client.document(path, which | {"tagging": ""}).find("TagSet")
     return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}
 
 
 def _encryption(headers: Mapping[str, str]) -> dict[str, str]:
-    """The headers that ask for the source's mode, key and context. DSSE-KMS becomes SSE-KMS."""
+    """Return the headers that request the same encryption mode, key and context as at the source. DSSE-KMS becomes
+    SSE-KMS."""
     if ENCRYPTION not in headers:
         return {}
     if not headers[ENCRYPTION].startswith("aws:kms"):
@@ -92,7 +95,7 @@ def _encryption(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def _lost(headers: Mapping[str, str]) -> Iterator[str]:
-    """Features of an object that this cluster does not have."""
+    """Yield a description of each feature in an object's headers that cannot be copied."""
     if "x-amz-missing-meta" in headers:
         yield "user metadata that the source cannot send in headers"
     if any(name.startswith(OF_MINIO) for name in headers):
@@ -100,8 +103,10 @@ def _lost(headers: Mapping[str, str]) -> Iterator[str]:
 
 
 def hidden_parts(source: S3Client, bucket: str, version: Version, *, has_lock: bool) -> Iterator[str]:
-    """A line for the tags, and for each part of a lock, if the source's key may not read them. A GET leaves them out
-    without an error, as if the version had none."""
+    """Yield a report line for each of tags, retention and legal hold that the source's access key may not read.
+
+    A GET omits these without an error, as if the version had none, so each is probed with its own request.
+    """
     which = {} if version.version_id in (NULL, "") else {"versionId": version.version_id}
     parts = {"tagging": "tags"} | ({"retention": "retention", "legal-hold": "legal holds"} if has_lock else {})
     for name, what in parts.items():
@@ -109,10 +114,10 @@ def hidden_parts(source: S3Client, bucket: str, version: Version, *, has_lock: b
             source.call("GET", path_of(bucket, version.key), query=which | {name: ""}, repeatable=False).body()
         except TrilithError as error:
             if status_of(error) == "403":
-                yield f"{bucket}: {what} of objects, which the source refuses to show"
+                yield f"{bucket}: the {what} of objects cannot be copied, because the source denies access"
 
 
 def lock_of(client: S3Client, bucket: str, version: Version) -> Lock:
-    """The parts of a version's lock that still protect it. Raises the errors of the store."""
+    """Return the retention and legal hold that currently protect a version. Raises the errors of the store."""
     headers = client.headers("HEAD", path_of(bucket, version.key), query={"versionId": version.version_id})
     return lasting_lock(lock_in(headers), time.time() * 1000)

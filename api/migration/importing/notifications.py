@@ -1,6 +1,7 @@
-"""The part of another store's notification rules that this cluster can have. Pure.
+"""Reduces another store's notification rules to the parts that this cluster supports. Does no I/O.
 
-No store reveals its targets through S3. So the rules keep their ARNs, and need targets of the same names here.
+Notification targets cannot be read through S3. So the rules keep their ARNs, and this cluster needs targets with the
+same names.
 """
 
 from api.core.events.notifications.rules import is_supported
@@ -11,7 +12,8 @@ _ROOT = "NotificationConfiguration"
 
 
 def copyable(document: bytes) -> tuple[bytes, list[str]]:
-    """The document to set, which is empty if no rule is left, and a line for each thing that it lacks."""
+    """Return the supported part of a notification configuration, and a report line for each omitted part. The returned
+    document is empty if no rule is left."""
     try:
         nodes = xml.parse(document, _ROOT).children
     except Refused as error:
@@ -19,11 +21,9 @@ def copyable(document: bytes) -> tuple[bytes, list[str]]:
     rules, lacking = [], dict[str, None]()
     for node in nodes:
         if node.name == "EventBridgeConfiguration":
-            lacking["the delivery to EventBridge"] = None
+            lacking["delivery to EventBridge is not supported"] = None
         others = [event for event in node.all("Event") if not is_supported(event.text.strip())]
-        lacking |= dict.fromkeys(
-            f"the events {event.text.strip()}, which this cluster does not send" for event in others
-        )
+        lacking |= dict.fromkeys(f"this cluster does not send the events {event.text.strip()}" for event in others)
         node.children = [child for child in node.children if child not in others]
         if node.find("Event") is not None:
             rules.append(_element(node))

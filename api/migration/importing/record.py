@@ -1,9 +1,9 @@
-"""The record of imports: which version in this cluster is a copy of which version at the source.
+"""The import record, which maps each copied version in this cluster to its original at the source.
 
 Each pair of endpoints has one SQLite file, `$XDG_STATE_HOME/trilith/imports/ID.db`. Losing the file or its last rows is
 safe, because the listings of both stores still show what is missing. With the record, an import can also distinguish
-its copies from versions and settings that others stored, and resume an unfinished upload. The file uses WAL mode, so a
-commit does not wait for the disk.
+its own copies from versions and settings that others stored, and resume an unfinished upload. The file uses WAL mode,
+so a commit does not wait for the disk.
 """
 
 import hashlib
@@ -19,7 +19,7 @@ from cluster.disk import lock_file
 from cluster.errors import Refused
 
 SCAN_ROWS = 1000
-"""Rows that `Record.scan` reads at a time. A page of a listing has as many keys."""
+"""The number of rows that `Record.scan` reads at a time. It matches the number of keys in a page of a listing."""
 
 _TABLES = """
     PRAGMA locking_mode = EXCLUSIVE; -- saves four system calls in each commit
@@ -38,33 +38,42 @@ _TABLES = """
 
 @dataclass(frozen=True, slots=True)
 class CopiedSetting:
-    """The value of a setting at the source, and the one that this cluster showed after it was set."""
+    """A setting's value at the source, and the value that this cluster returned after the import had set it."""
 
     source: str
     copy: str
 
 
 class Record(Tables):
-    """The open file, locked for this process. Thread-safe."""
+    """The open SQLite file of an import record, locked for this process. Thread-safe."""
 
     def __init__(self, source: str, target: str, place: Path | None = None) -> None:
-        """`place` is a folder that belongs to the target, whose endpoint may then change. Raises
-        Refused (ImportRunning, CannotRecord)."""
+        """Open and lock the record for a pair of endpoints.
+
+        If `place` is given, the record is stored in that folder of the target, and remains valid if the target's
+        endpoint changes. Raises Refused (ImportRunning) if another process holds the lock, and Refused (CannotRecord)
+        if the file cannot be used.
+        """
         name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
         path = folder() / f"{name}.db" if place is None else place / "import.db"
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         try:
             self._lock_descriptor = lock_file(path.with_suffix(".lock"))
         except BlockingIOError:
-            raise Refused("ImportRunning", f"another process imports from {source}; it holds {path}") from None
+            raise Refused(
+                "ImportRunning", f"another process is already importing from {source}, and has locked {path}"
+            ) from None
         try:
             super().__init__(
-                sqlite3.connect(path, isolation_level=None, check_same_thread=False), f"{path.parent} cannot be written"
+                sqlite3.connect(path, isolation_level=None, check_same_thread=False),
+                f"cannot write the import record in {path.parent}",
             )
             self._database.executescript(_TABLES)
         except sqlite3.Error as error:
             os.close(self._lock_descriptor)
-            raise Refused("CannotRecord", f"{path} cannot be used ({error}); remove it and try again") from error
+            raise Refused(
+                "CannotRecord", f"the import record {path} cannot be used ({error}); remove it and try again"
+            ) from error
 
     def __exit__(self, *_: object) -> None:
         with self._using() as database:
@@ -72,15 +81,16 @@ class Record(Tables):
             os.close(self._lock_descriptor)
 
     def copies(self, bucket: str, key: str) -> dict[str, str]:
-        """Map the mark of each copy of a key to the mark of its source. See also `mark_of_losses`."""
+        """Return the recorded copies of a key, as a map from each copy's mark to its source's mark. The map also has
+        the `mark_of_losses` entries."""
         query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
         return dict(self.execute(query, bucket, key))
 
     def scan(self, bucket: str) -> Callable[[str], dict[str, str]]:
-        """Return a function like `copies` that must be called with keys in ascending order.
+        """Return a faster variant of `copies` for one bucket, which must be called with keys in ascending order.
 
-        The function reads `SCAN_ROWS` rows at a time, so it may miss rows that are added for later keys during the
-        scan.
+        The returned function reads `SCAN_ROWS` rows at a time, so it may miss rows that are added for later keys during
+        the scan.
         """
         rows: dict[str, dict[str, str]] = {}
         last: str | None = ""  # all rows up to this key were read; None after the last row
@@ -91,7 +101,7 @@ class Record(Tables):
                 query = "SELECT key, copy, source FROM copied WHERE bucket = ? AND key >= ? ORDER BY key LIMIT ?"
                 found = self.execute(query, bucket, key, SCAN_ROWS)
                 rows, last = {}, None
-                if len(found) == SCAN_ROWS:  # rows of the last key may be missing
+                if len(found) == SCAN_ROWS:  # the row limit may have cut off rows of the last key
                     last = max((each[0] for each in found if each[0] != found[-1][0]), default="")
                 for each, copy, source in found:
                     rows.setdefault(each, {})[copy] = source
@@ -105,7 +115,8 @@ class Record(Tables):
         self.add_all(bucket, [(key, copy, source) for copy, source in copies])
 
     def add_all(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
-        """Add copies with their keys, in one commit."""
+        """Record several copies in one commit. Each entry consists of the key, the copy's mark and the source's
+        mark."""
         with self._using() as database, database:
             database.execute("BEGIN")
             database.executemany(
@@ -113,17 +124,18 @@ class Record(Tables):
             )
 
     def remove(self, bucket: str, key: str, copy: str, source: str) -> None:
-        """Forget a copy that was replaced or deleted. A new copy with the same mark has another source, and stays."""
+        """Remove the entry of a copy that was replaced or deleted. A new copy with the same mark has a different
+        source, so its entry is kept."""
         statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
         self.execute(statement, bucket, key, copy, source)
 
     def forget(self, bucket: str) -> None:
-        """Forget the copies and settings of a bucket that no longer exists."""
+        """Remove the recorded copies and settings of a bucket that has been deleted."""
         self.execute("DELETE FROM copied WHERE bucket = ?", bucket)
         self.execute("DELETE FROM settings WHERE bucket = ?", bucket)
 
     def setting(self, bucket: str, name: str) -> CopiedSetting | None:
-        """The value that an import last gave to a setting, if any."""
+        """Return the value that an import last gave to a bucket setting, or None."""
         query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
         found = self.execute(query, bucket, name)
         return CopiedSetting(*found[0]) if found else None
@@ -137,13 +149,13 @@ class Record(Tables):
             self.execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", *row)
 
     def upload(self, bucket: str, key: str, source: str) -> str | None:
-        """The id of the unfinished upload of a version."""
+        """Return the id of the unfinished multipart upload of a source version, or None."""
         query = "SELECT upload_id FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
         found = self.execute(query, bucket, key, source)
         return str(found[0][0]) if found else None
 
     def set_upload(self, bucket: str, key: str, source: str, upload_id: str | None) -> None:
-        """Store the id of an upload that has begun, or forget it."""
+        """Record the id of a started multipart upload. None removes the entry."""
         if upload_id is None:
             statement = "DELETE FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
             self.execute(statement, bucket, key, source)
@@ -152,5 +164,5 @@ class Record(Tables):
 
 
 def folder() -> Path:
-    """The folder of all records."""
+    """Return the default folder for import records."""
     return state_folder() / "imports"

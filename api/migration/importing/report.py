@@ -1,7 +1,7 @@
 """The report of an import (counters, and the names of objects that were not copied), and its progress line.
 
-The progress line shows the rate and the remaining time. To estimate that time, another
-thread lists the source and counts all objects. No time is shown until that thread has finished.
+The progress line shows the rate and the remaining time. To estimate that time, another thread lists the source and
+counts all objects. No time is shown until that thread has finished.
 """
 
 import contextlib
@@ -17,28 +17,32 @@ from cluster.tasks import repeating
 from cluster.text import counted, human_bytes, human_seconds
 
 NAMES_MAX = 1000
-"""The most object names that a report lists. The count includes the rest."""
+"""The maximum number of object names that a report lists. Additional objects are only counted."""
 
 _RATE_S = 30.0
-"""The rate is averaged over about this many seconds."""
+"""The approximate time window over which the transfer rate is averaged."""
 
 
 def with_advice(message: str) -> str:
-    """The message of an error, with more advice if it suggests `trilith kms add`. By default only root may use a new
-    named key, so other users could not read the objects."""
-    more = "; with `--for '*'` all users may use it, as in MinIO" if "trilith kms add" in message else ""
+    """Return an error message, with additional advice if it suggests `trilith kms add`.
+
+    By default only root may use a new named key, so other users could not read the objects.
+    """
+    more = "; add `--for '*'` so that all users may use the key, as in MinIO" if "trilith kms add" in message else ""
     return message + more
 
 
 @dataclass(slots=True)
 class Names:
-    """Objects with a reason each."""
+    """A list of object names, each with the reason why it is reported. `first` keeps the first `NAMES_MAX` names, and
+    `count` counts all of them."""
 
     count: int = 0
     first: dict[str, str] = field(default_factory=dict)
 
     def add(self, name: str, reason: str) -> None:
-        """Add an object. A repeated name counts once if it is among the first `NAMES_MAX` names."""
+        """Add an object with its reason. A duplicate name is counted only once, provided that it is among the first
+        `NAMES_MAX` names."""
         if name not in self.first:
             self.count += 1
             if len(self.first) < NAMES_MAX:
@@ -52,8 +56,12 @@ class Names:
 
 @dataclass(slots=True)
 class Count:
-    """The final count of objects: at the source, present here as copies, and present only here. `altered` copies lack
-    something of their originals, and `lost` counts them by what they lack."""
+    """The object counts after an import pass.
+
+    * `source` counts the objects at the source, and `present` those that have a copy in this cluster.
+    * `surplus` counts the objects that exist only in this cluster.
+    * `altered` counts the copies that lack a feature of their originals, and `lost` counts them by feature.
+    """
 
     source: int = 0
     present: int = 0
@@ -62,7 +70,7 @@ class Count:
     lost: dict[str, int] = field(default_factory=dict)
 
     def add(self, other: "Count", times: int = 1) -> None:
-        """Add the count of a bucket or a key."""
+        """Add the counts of a bucket or a key, multiplied by `times`."""
         self.source += times * other.source
         self.present += times * other.present
         self.surplus += times * other.surplus
@@ -101,7 +109,7 @@ class Report:
         self.differences: list[str] = []
 
     def begin_pass(self) -> None:
-        """Reset the findings that each pass collects again."""
+        """Reset the counters and lists that each pass computes again."""
         self.equal = 0
         self.equal_bytes = 0
         self.unequal = 0
@@ -115,7 +123,7 @@ class Report:
 
     @contextlib.contextmanager
     def restoring(self) -> Iterator[None]:
-        """If the pass in this block does not finish, restore the complete findings of the previous pass."""
+        """Restore the results of the previous pass if the pass inside the `with` block does not finish."""
         before = {name: getattr(self, name) for name in _OF_A_PASS}
         try:
             yield
@@ -124,50 +132,50 @@ class Report:
             raise
 
     def transferred(self, size: int) -> None:
-        """A piece of an object was sent."""
+        """Add the size of a sent piece of an object to the transferred bytes."""
         with self._lock:
             self.transferred_bytes += size
 
     def add_copied(self, size: int, *, read_twice: bool) -> None:
-        """An object was copied. `read_twice` means that the copy was verified only by reading the source again."""
+        """Count a copied object. `read_twice` means that the copy was verified only by reading the source again."""
         with self._lock:
             self.copied += 1
             self.copied_bytes += size
             self.read_twice += read_twice
 
     def add_retagged(self) -> None:
-        """An earlier copy got the current tags of its source."""
+        """Count an existing copy whose tags or object lock were updated to match its source."""
         with self._lock:
             self.retagged += 1
 
     def add_unequal(self) -> None:
-        """An earlier copy keeps other tags or another lock than its source has."""
+        """Count an existing copy whose tags or object lock still differ from its source."""
         with self._lock:
             self.unequal += 1
 
     def add_deleted(self) -> None:
-        """An earlier copy was deleted."""
+        """Count a copy that was deleted because the source no longer has it."""
         with self._lock:
             self.deleted += 1
 
     def add_outdated(self) -> None:
-        """An earlier copy stays, although the source has deleted its original."""
+        """Count a copy that is kept although the source has deleted its original."""
         with self._lock:
             self.outdated += 1
 
     def add_failed(self, name: str, reason: str) -> None:
-        """An object or a bucket could not be copied."""
+        """Report an object or bucket that could not be copied."""
         with self._lock:
             self.failed.add(name, reason)
 
     def add_conflict(self, name: str, reason: str) -> None:
-        """An object was not copied, because this cluster has another object with the same key."""
+        """Report an object that was not copied because this cluster has a different object with the same key."""
         with self._lock:
             self.conflicts.add(name, reason)
 
     @property
     def not_copied(self) -> list[str]:
-        """A line for each setting, and for each feature of objects, that was not copied."""
+        """A report line for each setting and each object feature that was not copied."""
         return self.settings + [
             f"{what} ({counted(count, 'object')})" for what, count in sorted(self.count.lost.items()) if count
         ]
@@ -178,8 +186,11 @@ class Report:
         return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
 
     def verdict(self, *, kept_buckets: int) -> str:
-        """How this cluster compares with the source after a pass. It says "equal" only if no difference is known.
-        `kept_buckets` counts the buckets that the source has deleted."""
+        """Return a phrase that summarizes how this cluster compares with the source after a pass.
+
+        The phrase says "equal" only if no difference is known. `kept_buckets` counts the buckets that the source has
+        deleted.
+        """
         if not self.is_complete:
             missing = max(self.failed.count + self.conflicts.count, self.count.source - self.count.present)
             return f"{counted(missing, 'object or bucket', 'objects or buckets')} not copied"
@@ -194,25 +205,25 @@ class Report:
             settings = counted(differing, "setting or feature differs", "settings or features differ")
             return f"all objects copied, but {settings},"
         if self.uncompared:
-            return "equal to the source except for changed tags, which only --tags compares,"
+            return "equal to the source except possibly for tags, which are compared only with --tags,"
         return "equal to the source"
 
 
 @dataclass(slots=True)
 class Total:
-    """Objects and bytes at the source."""
+    """The total number of objects and bytes at the source, for the progress line."""
 
     objects: int = 0
     bytes: int = 0
     is_known: bool = False
 
     def count(self, client: S3Client, buckets: Sequence[str]) -> None:
-        """Count the objects and bytes in the buckets. An error silently ends the count, because the import reports
-        it."""
+        """Count the objects and bytes in the buckets. An error silently stops the counting, because the import itself
+        reports that error."""
         with contextlib.suppress(TrilithError, OSError), client:
             for bucket in buckets:
                 for listing in (list_versions, list_objects):
-                    with contextlib.suppress(Refused):  # not every store and key can list versions
+                    with contextlib.suppress(Refused):  # the store or the access key may not support listing versions
                         for version in listing(client, bucket):
                             self.objects += 1
                             self.bytes += version.size
@@ -221,13 +232,13 @@ class Total:
 
 
 class Rate:
-    """Objects and bytes per second, from samples of counters."""
+    """Computes objects and bytes per second from samples of the counters."""
 
     def __init__(self) -> None:
         self._samples: list[tuple[float, int, int]] = []
 
     def add(self, now: float, objects: int, size: int) -> tuple[float, float]:
-        """Add a sample, and return the rates since the oldest sample that is kept."""
+        """Add a sample, and return the objects and bytes per second since the oldest retained sample."""
         self._samples.append((now, objects, size))
         while len(self._samples) > 2 and now - self._samples[1][0] >= _RATE_S:
             del self._samples[0]
@@ -237,7 +248,7 @@ class Rate:
 
 
 def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
-    """One line of progress."""
+    """Return the progress line, with the counts, the rates and the estimated remaining time."""
     done, done_bytes = report.equal + report.copied, report.equal_bytes + report.copied_bytes
     objects_per_s, bytes_per_s = rates
     of_all = f" of {total.objects:,}" if total.is_known and done <= total.objects else ""
@@ -255,7 +266,7 @@ def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
 
 @contextlib.contextmanager
 def progress(report: Report, total: Total, show: Callable[[str], None], every_s: float) -> Iterator[None]:
-    """Pass a line of progress to `show` at regular times while the block runs."""
+    """Call `show` with a progress line every `every_s` seconds while the `with` block runs."""
     rate = Rate()
 
     def show_line() -> None:

@@ -1,6 +1,6 @@
-"""Plans and runs an import from any source. Nothing here prints.
+"""Plans and runs an import from any source. This module prints nothing.
 
-A plan also says whether the copies fit into this cluster, and into the quotas of its buckets.
+A plan also states whether the copies fit into this cluster, and into the quotas of its buckets.
 """
 
 import contextlib
@@ -37,22 +37,24 @@ JOBS_DEFAULT = 8
 JOBS_MAX = 64
 
 _UNKNOWN_ROOM = (
-    "this cluster does not show its free space and feature level to this key, so the plan cannot say whether the "
-    "copies fit and keep their ids; see `trilith status`"
+    "this access key cannot read the cluster's free space and feature level, "
+    "so the plan cannot tell whether the copies will fit and keep their version ids; check `trilith status`"
 )
 
 _ROW_BYTES = 500
-"""About what a version takes in the metadata, besides its content."""
+"""The approximate size of one version in the metadata, excluding its content."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How to import.
+    """The options of an import.
 
-    `jobs` objects are copied at the same time, or `small_jobs` small objects, which then share the syncs of the
-    metadata. `Import` explains `tags` and `opaque_etags`. `follows` deletes what the source deletes, and allows
-    passes over single keys. `record` is a folder for the record, instead of the user's state folder. `progress` gets a
-    line every `progress_s` seconds.
+    * `jobs` is the number of objects that are copied concurrently.
+    * `small_jobs` is the corresponding number for small objects, whose concurrent writes share metadata syncs.
+    * `follows` deletes what the source deletes, and allows passes that compare only the changed keys.
+    * `tags` and `opaque_etags` are described in `Import`.
+    * `record` is a folder for the import record, instead of the user's state folder.
+    * `progress` is called with a progress line every `progress_s` seconds.
     """
 
     jobs: int = JOBS_DEFAULT
@@ -71,8 +73,11 @@ _DEFAULTS = Options()
 
 @dataclass(slots=True)
 class Sizes:
-    """The versions that one bucket lacks. `small_bytes` is the size of the versions that are too small to be coded,
-    and so are stored as replicas in every bucket."""
+    """The number and size of the versions that must be copied for one bucket.
+
+    `small_bytes` is the total size of the versions that are too small for erasure coding, and are therefore always
+    stored as replicas.
+    """
 
     name: str
     objects: int = 0
@@ -87,8 +92,8 @@ class Sizes:
 
 @dataclass(slots=True)
 class BucketPlan(Sizes):
-    """What an import of one bucket would do. `objects` and `bytes` are still to copy. `altered` counts the
-    copies that lack something of their originals."""
+    """What an import of one bucket would do. `objects` and `bytes` count what is still to be copied. `altered` counts
+    the existing copies that lack a feature of their originals."""
 
     equal: int = 0
     altered: int = 0
@@ -102,24 +107,24 @@ class BucketPlan(Sizes):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What an import would do. `lack_of_space` is a sentence if the copies do not fit."""
+    """What an import would do. `lack_of_space` is an explanation if the copies do not fit, and otherwise empty."""
 
     buckets: list[BucketPlan]
     lack_of_space: str = ""
 
     @property
     def objects(self) -> int:
-        """The versions and delete markers to copy."""
+        """The number of versions and delete markers to copy."""
         return sum(each.objects for each in self.buckets)
 
     @property
     def bytes(self) -> int:
-        """The size of the versions to copy."""
+        """The total size of the versions to copy."""
         return sum(each.bytes for each in self.buckets)
 
     @property
     def is_possible(self) -> bool:
-        """Whether the plan has found nothing that would make the import fail."""
+        """Whether the import can succeed, as far as the plan can tell."""
         return not self.lack_of_space and not any(each.error or each.damaged.count for each in self.buckets)
 
 
@@ -152,10 +157,11 @@ def run_import(
     report: Report | None = None,
     plan: Plan | None = None,
 ) -> Report:
-    """Copy `buckets`, by default all, in one pass. A repeated call continues an interrupted one.
+    """Copy `buckets` (by default all) in one pass, and return the report. Calling it again resumes an interrupted
+    import.
 
-    Another thread may read `report` meanwhile. A `plan` saves the listing that counts the source for the progress.
-    Raises the errors for which `ends_import` is true.
+    Another thread may read `report` during the import. If a `plan` is given, the source is not listed again to compute
+    the totals for the progress line. Raises the errors for which `ends_import` is true.
     """
     with opened_import(source, access, buckets, options, report or Report(), plan) as passes:
         passes.run(buckets or tuple(list_buckets(passes.source)))
@@ -171,7 +177,8 @@ def opened_import(
     report: Report,
     plan: Plan | None = None,
 ) -> Iterator[Import]:
-    """An import with its record, threads and progress, ready to run passes."""
+    """Yield an `Import` that is ready to run passes, with its record open and its worker and progress threads
+    started."""
     with contextlib.ExitStack() as stack:
         reader, writer = stack.enter_context(source.connect()), stack.enter_context(S3Client(access))
         record = stack.enter_context(Record(source.name, access.endpoint, options.record))
@@ -210,7 +217,8 @@ def _names(client: S3Client, buckets: Sequence[str]) -> Sequence[str]:
 
 
 def _require_bucket(client: S3Client, name: str) -> None:
-    """Raises Refused (NoSuchBucket). The import itself reports all other errors."""
+    """Check that a bucket exists at the source, and raise Refused (NoSuchBucket) if it does not. Other errors are
+    ignored, because the import itself reports them."""
     try:
         state = versioning(client, name)
     except TrilithError:
@@ -223,7 +231,9 @@ def _why_no_originals(target: S3Client, name: str, room: RoomFacts | None) -> st
     if versioning(target, name) is not None:
         return why_no_originals(target, name)
     if room is not None and room.level < ORIGINALS_LEVEL:
-        return f"this cluster has the feature level {room.level}, and needs {ORIGINALS_LEVEL}"
+        return (
+            f"this cluster is at feature level {room.level}, but keeping ids and dates requires level {ORIGINALS_LEVEL}"
+        )
     return ""
 
 
@@ -264,16 +274,18 @@ class _Info(msgspec.Struct):
 
 
 def read_room(access: Access) -> RoomFacts | None:
-    """None if the key may not read the status, or if the cluster runs an earlier release."""
+    """Return this cluster's free space, redundancy settings and feature level. Return None if the access key may not
+    read the status, or if the cluster runs an earlier release."""
     try:
-        with S3Client(access, region="") as target:  # the empty region selects the admin API
+        with S3Client(access, region="") as target:  # an empty region selects the admin API
             return decode(target.call("GET", "/minio/admin/v3/info"), _Info).trilith
     except (Refused, Corrupt):
         return None
 
 
 def lack_of_space(target: S3Client, room: RoomFacts | None, buckets: list[Sizes]) -> str:
-    """A sentence if the versions do not fit, else an empty string."""
+    """Return an explanation if the versions exceed the cluster's free space or a quota, and otherwise an empty
+    string."""
     needed = 0
     with target.rest() as client:
         for sizes in (each for each in buckets if each.objects):
@@ -287,18 +299,22 @@ def lack_of_space(target: S3Client, room: RoomFacts | None, buckets: list[Sizes]
                         (quota.objects + sizes.objects, quota.objects_max),
                     )
                     if any(limit is not None and used > limit for used, limit in limits):
-                        return f"the copies in {sizes.name} exceed the quota of the {quota.kind} {quota.name}"
+                        return (
+                            f"the objects to import into {sizes.name} would exceed the quota of {quota.kind} "
+                            f"{quota.name}"
+                        )
             needed += disk_bytes(sizes, copies, coded)
     if room is None or room.free_bytes is None or needed <= room.free_bytes:
         return ""
     return (
-        f"the copies do not fit: without compression they take {human_bytes(needed)} on the disks, "
-        f"which have room for {human_bytes(room.free_bytes)}"
+        f"the objects do not fit into this cluster: without compression they need {human_bytes(needed)} of disk "
+        f"space, but only {human_bytes(room.free_bytes)} are free"
     )
 
 
 def disk_bytes(sizes: Sizes, copies: int, coded: str) -> int:
-    """The space that the versions need on all disks, either as `copies` replicas or with a coding like `4+2`."""
+    """Return the total disk space that the versions need, either with `copies` replicas or with an erasure code such as
+    `4+2`."""
     data, parity = map(int, coded.split("+")) if coded else (1, copies - 1)
     replicated = sizes.small_bytes + sizes.objects * _ROW_BYTES
     return replicated * (1 + parity) + (sizes.bytes - sizes.small_bytes) * (data + parity) // data

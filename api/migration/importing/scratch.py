@@ -1,4 +1,4 @@
-"""Tables of SQLite, for what grows with the number of keys."""
+"""SQLite tables for import data that grows with the number of keys, and therefore must not be kept in memory."""
 
 import contextlib
 import sqlite3
@@ -10,7 +10,8 @@ from cluster.errors import Refused
 
 
 class Tables:
-    """A database for several threads. If it fails, the methods raise Refused (CannotRecord) with the text `failure`."""
+    """A thread-safe wrapper around an SQLite database. On an SQLite error, the methods raise Refused (CannotRecord)
+    with a message that starts with `failure`."""
 
     def __init__(self, database: sqlite3.Connection, failure: str) -> None:
         self._lock, self._database, self._failure = threading.Lock(), database, failure
@@ -23,7 +24,7 @@ class Tables:
             self._database.close()
 
     def execute(self, statement: str, *values: object) -> list[Any]:
-        """The rows of one statement."""
+        """Execute an SQL statement, and return all its rows."""
         with self._using() as database:
             return database.execute(statement, values).fetchall()
 
@@ -37,10 +38,10 @@ class Tables:
 
 
 class Scratch(Tables):
-    """Tables in a temporary file. SQLite removes that file, also after a kill."""
+    """SQLite tables in a temporary file. SQLite removes the file even if the process is killed."""
 
     def __init__(self, *tables: str) -> None:
-        failure = "the listing cannot be kept in a temporary file (TMPDIR)"
+        failure = "cannot store the listing in a temporary file (see TMPDIR)"
         super().__init__(sqlite3.connect("", check_same_thread=False), failure)
         for statement in ("PRAGMA journal_mode = OFF", "PRAGMA cache_size = -512", *tables):
             self.execute(statement)

@@ -1,11 +1,12 @@
-"""Copies the settings of buckets. Each setting is read at the source and stored unchanged in this cluster.
+"""Copies bucket settings. Each setting is read at the source and stored unchanged in this cluster.
 
-* An import replaces a setting only if it has the default of a new bucket, or still has the value that an import gave it
-  (`Record`).
-* While a bucket has objects that came from elsewhere, an import neither makes it public nor lets them expire.
-* The report gives the reason for each setting that is kept by these rules or refused by this cluster.
+* An import overwrites a setting only if it has the default value of a new bucket, or still has the value that an import
+  gave it (`Record`).
+* While a bucket has objects that were not imported, an import neither makes the bucket public nor adds lifecycle rules
+  to it.
+* The report gives the reason for each setting that these rules protect, or that this cluster rejects.
 
-Settings are compared by their values (`value_of`), because stores write the same document in different ways.
+Settings are compared by their normalized values (`value_of`), because stores format the same document differently.
 """
 
 import contextlib
@@ -48,12 +49,12 @@ from cluster.text import human_bytes
 from metaraft.protocol.locks import BucketLock
 
 type Versioning = Literal["", "Enabled", "Suspended"]
-"""The state of versioning, in S3's words. It is empty until versioning is first enabled."""
+"""The versioning state of a bucket, as S3 reports it. It is empty until versioning is first enabled."""
 
-_KEPT = "it was set or removed in this cluster, and stays so; the source has another value"
+_KEPT = "the source has a different value, but the setting was changed in this cluster and is not overwritten"
 
 _BARE_LOCK = write_configuration(BucketLock())
-"""Object lock without a default retention."""
+"""The configuration that enables object lock without a default retention."""
 
 _UNSUPPORTED = frozenset(
     name for each in OPERATIONS if each.method == "PUT" and each.support == "not implemented" for name in each.query
@@ -61,7 +62,7 @@ _UNSUPPORTED = frozenset(
 
 
 def versioning(client: S3Client, bucket: str) -> Versioning | None:
-    """The state of versioning, None if there is no such bucket."""
+    """Return the versioning state of a bucket, or None if the bucket does not exist."""
     try:
         status = client.document(path_of(bucket), {"versioning": ""}).value("Status")
     except Refused as error:
@@ -78,7 +79,8 @@ def set_versioning(client: S3Client, bucket: str, state: Versioning) -> None:
 
 
 class Settings:
-    """Copies settings. A document that this cluster has refused is not sent again until it changes."""
+    """Copies bucket settings from the source. A document that this cluster has rejected is not sent again until it
+    changes."""
 
     def __init__(self, source: S3Client, target: S3Client, record: Record) -> None:
         self._source = source
@@ -87,10 +89,12 @@ class Settings:
         self._refused: dict[tuple[str, str], tuple[bytes, str]] = {}
         self._inventories: dict[str, bytes] = {}
         self.differences: dict[str, None] = {}
-        """What applications may notice after the move, for all buckets that were read."""
+        """The differences in behaviour that applications may notice after the migration, for all buckets read so
+        far."""
 
     def _read(self, bucket: str) -> SourceSettings:
-        """The settings of the source, with a CORS rule for what the source allows without one."""
+        """Read a bucket's settings at the source. If the source allows every origin by default, add an equivalent CORS
+        rule."""
         found = read_settings(self._source, bucket)
         if is_open := found.is_open and not behaviour.allows_every_origin(self._target, ""):
             found.documents["cors"] = behaviour.OPEN_CORS
@@ -99,28 +103,28 @@ class Settings:
         return found
 
     def unsupported(self, bucket: str) -> Iterator[str]:
-        """What the bucket has at the source, and an import cannot copy."""
+        """Yield a report line for each setting of the source bucket that an import cannot copy."""
         return unsupported(bucket, self._read(bucket))
 
     def versioning_to_keep(self, bucket: str, source: Versioning, present: Versioning) -> Versioning:
-        """The versioning state that the bucket must have after a pass. That is the source's state, unless somebody has
-        set another state in this cluster."""
+        """Return the versioning state that the bucket must have after a pass. That is the source's state, unless
+        somebody has set a different state in this cluster."""
         if not source or (present not in ("", source) and not self._is_replaceable(bucket, "versioning", present)):
             return present
         return source
 
     def switch_versioning(self, bucket: str, state: Versioning, *, is_copy: bool) -> None:
-        """Set the versioning state. With `is_copy`, record the state as the import's own, so that a later pass may
+        """Set the versioning state. With `is_copy`, record that the import set this state, so that a later pass may
         change it."""
         set_versioning(self._target, bucket, state)
         if is_copy:
             self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
 
     def enable_lock(self, bucket: str) -> bool:
-        """Enable object lock if the source has it, and return whether both stores have it then.
+        """Enable object lock if the source bucket has it, and return whether both buckets now have object lock.
 
-        `copy` sets the default retention after the objects are copied, so that it does not apply to them. It also
-        reports why the lock was refused.
+        `copy` sets the default retention only after the objects are copied, so that it does not apply to them. `copy`
+        also reports why object lock was rejected.
         """
         try:
             if self._source.document(path_of(bucket), {LOCK: ""}).value("ObjectLockEnabled") != "Enabled":
@@ -132,13 +136,13 @@ class Settings:
         return True
 
     def retains_by_default(self, bucket: str) -> bool:
-        """Whether the bucket in this cluster has a default retention."""
+        """Return whether the bucket in this cluster has a default retention."""
         return b"<DefaultRetention>" in self._document(bucket, LOCK)
 
     def copy(self, bucket: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
-        """Copy all settings, and yield a line for each setting that was not copied.
+        """Copy all settings of a bucket, and yield a report line for each setting that was not copied.
 
-        `foreign_key` returns the key of an object in this cluster that came from elsewhere, if there is one.
+        `foreign_key` returns the key of an object in this cluster that was not imported, if there is one.
         """
         foreign_key = cache(foreign_key)
         found = self._read(bucket)
@@ -164,12 +168,14 @@ class Settings:
         yield from _left_out(bucket, found)
 
     def finish_pass(self) -> Iterator[str]:
-        """Copy the inventory configurations that `copy` has found. They name other buckets, which must exist first."""
+        """Copy the inventory configurations that `copy` has collected. They are copied last, because they refer to
+        other buckets, which must exist first."""
         for bucket in [*self._inventories]:
             yield from copy_inventories(self._target, self._record, bucket, self._inventories.pop(bucket))
 
     def _copy_quota(self, bucket: str, bytes_max: int) -> str:
-        """Set the limit of bytes, or remove one that an import has set (0). Returns why that was not done."""
+        """Set the bucket's quota in bytes. A `bytes_max` of 0 removes a quota that an import has set. Return why the
+        quota was not changed, or an empty string."""
         wanted, path = str(bytes_max or ""), f"{bucket_path(bucket)}/quota"
         if not wanted and self._record.setting(bucket, "quota") is None:
             return ""
@@ -189,7 +195,8 @@ class Settings:
         return ""
 
     def _document(self, bucket: str, name: str) -> bytes:
-        """A setting in this cluster, empty if there is none. Raises Refused if it may not be read."""
+        """Return the document of a setting in this cluster, or empty bytes if it is not set. Raises Refused if access
+        is denied."""
         try:
             return self._target.call("GET", path_of(bucket), query={name: ""}).body()
         except Refused as error:
@@ -207,7 +214,7 @@ class Settings:
         return present == self._default(bucket, name) or (name == LOCK and present == value_of(LOCK, _BARE_LOCK))
 
     def _default(self, bucket: str, name: str) -> str:
-        """The value of a setting in a new bucket of this cluster."""
+        """Return the value that a setting has in a new bucket of this cluster."""
         if name in WITH_ACLS:
             with contextlib.suppress(Refused):
                 if self._target.headers("GET", path_of(bucket), query={OWNERSHIP: ""}).get(NEW_BUCKETS) == "acls":
@@ -215,15 +222,15 @@ class Settings:
         return SETTINGS[name].default if name in SETTINGS else ""
 
     def _is_current(self, bucket: str, name: str, wanted: str, present: str) -> bool:
-        """Whether the setting needs no change. A value that no import has set is not recorded as the import's own, even
-        if it equals the source's."""
+        """Return whether a setting is already up to date. A value that no import has set is not recorded as imported,
+        even if it equals the source's value."""
         copied, current = self._record.setting(bucket, name), CopiedSetting(wanted, present)
         if wanted == present and copied not in (None, current):
             self._record.set_setting(bucket, name, current)
         return wanted == present or copied == current
 
     def _set(self, bucket: str, name: str, document: bytes, foreign_key: Callable[[], str | None]) -> str:
-        """Store the setting in this cluster. Returns why it was not stored, or an empty string."""
+        """Store a setting in this cluster. Return why it was not stored, or an empty string."""
         if name in _UNSUPPORTED:
             return "not supported by this cluster"
         if (refused := self._refused.get((bucket, name))) is not None and refused[0] == document:
@@ -235,33 +242,39 @@ class Settings:
             return _KEPT
         if _opens(bucket, name, document, present) and (key := foreign_key()) is not None:
             return _would_expose(key)
-        # Rules that an import has set still follow the source, which may have changed them to delete less.
+        # Lifecycle rules that an import has already set are always updated, because the source may have changed them to
+        # delete less.
         if name == "lifecycle" and not present and (key := foreign_key()) is not None:
-            return f"they could delete objects that were not imported, such as {key!r}; set them yourself if they may"
+            return (
+                f"the rules could delete objects that were not imported, such as {key!r}; if that is acceptable, "
+                "set them manually"
+            )
         try:
             self._target.send("PUT", path_of(bucket), document, {name: ""}).body()
         except Refused as error:
             if name != "lifecycle" or error.code != "InvalidStorageClass":
-                if name not in ("notification", "encryption", "policy"):  # their targets, keys and users may be added
+                # These may succeed later, once a target, key or user exists.
+                if name not in ("notification", "encryption", "policy"):
                     self._refused[bucket, name] = document, reason_of(error)
                 raise
             rest, _ = lifecycle.copyable(document, transitions=False)
             failed = self._set(bucket, name, rest, foreign_key) if rest else ""
-            self._refused[bucket, name] = document, failed or f"their transitions: {reason_of(error)}"
+            self._refused[bucket, name] = document, failed or f"their transitions were left out: {reason_of(error)}"
             return self._refused[bucket, name][1]
-        self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # a policy may forbid the next read
+        self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # in case a policy denies the next read
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._present(bucket, name)))
         return ""
 
     def _outlasting(self, bucket: str, name: str) -> str:
-        """A line if the copy of a setting stays although the source has removed the setting, else an empty string."""
+        """Return a report line if an imported setting remains in this cluster although the source has removed it.
+        Otherwise return an empty string."""
         copied = self._record.setting(bucket, name)
         stays = copied is not None and copied.source and copied.copy == self._present(bucket, name)
-        return "the source has removed it, and it stays in this cluster" if stays else ""
+        return "the source has removed this setting, but it remains in this cluster" if stays else ""
 
     def _withdraw(self, bucket: str, name: str) -> str:
-        """Delete the copy of a setting that the source does not have. Returns a line to report if a public policy
-        stays, else an empty string."""
+        """Delete an imported setting that the source no longer has. Return a report line if a public policy remains,
+        and otherwise an empty string."""
         copied = self._record.setting(bucket, name)
         if copied is None and name != "policy":
             return ""
@@ -272,7 +285,7 @@ class Settings:
         if copied is not None:
             self._record.set_setting(bucket, name, None)
         if not is_copy and name == "policy" and _is_public(bucket, document):
-            return "the source has none, and the public one of this cluster stays"
+            return "the source has no bucket policy, but the public policy in this cluster is kept"
         return ""
 
     # ---- the access control list
@@ -280,7 +293,8 @@ class Settings:
     def _copy_acl(
         self, bucket: str, acl: Acl, source_block: str, foreign_key: Callable[[], str | None]
     ) -> Iterator[str]:
-        """Copy the grants to groups, such as everybody or all users."""
+        """Copy the ACL grants to groups, such as AllUsers and AuthenticatedUsers. Yield a report line if they were not
+        copied."""
         to_groups = [grant for grant in acl.grants if grant[0].startswith(GROUPS)]
         try:
             why = self._set_acl(bucket, to_groups, source_block, foreign_key)
@@ -292,17 +306,19 @@ class Settings:
     def _set_acl(
         self, bucket: str, grants: list[Grant], source_block: str, foreign_key: Callable[[], str | None]
     ) -> str:
-        """Store the setting in this cluster. Returns why it was not stored, or an empty string."""
+        """Set the group grants of a bucket's ACL in this cluster. Return why they were not set, or an empty string."""
         acl = read_acl(self._target, path_of(bucket), {})
         wanted, present = _acl_value(grants), _acl_value(acl.grants)
         copied = self._record.setting(bucket, "acl")
         if not grants:
-            # A public access block hides public grants, and these hidden grants must be removed too.
+            # Reset the ACL even if it appears empty, because a public access block can hide public grants.
             if copied is not None and present in ("", copied.copy):
                 self._target.call("PUT", path_of(bucket), query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
                 self._record.set_setting(bucket, "acl", None)
                 return ""
-            return "it is private at the source, and stays public in this cluster" if GROUPS in present else ""
+            return (
+                "the bucket is private at the source, but remains public in this cluster" if GROUPS in present else ""
+            )
         if self._is_current(bucket, "acl", wanted, present):
             return ""
         if not self._is_replaceable(bucket, "acl", present):
@@ -320,14 +336,14 @@ class Settings:
         return ""
 
     def _allow_acls(self, bucket: str, source_block: str) -> str:
-        """Allow a public ACL, which a new bucket's public access block and object ownership both prevent. Returns why
-        these settings could not be changed, or an empty string."""
+        """Change the public access block and the object ownership so that they allow a public ACL. In a new bucket,
+        both settings prevent it. Return why they could not be changed, or an empty string."""
         block, ownership = self._present(bucket, BLOCK), self._present(bucket, OWNERSHIP)
         is_blocked, is_enforced = block not in ("", source_block), ownership == SETTINGS[OWNERSHIP].default
         if is_blocked and (source_block or not self._is_replaceable(bucket, BLOCK, block)):
             return "this cluster blocks public access to the bucket"
         if is_enforced and not self._is_replaceable(bucket, OWNERSHIP, ownership):
-            return "the object ownership in this cluster allows none"
+            return "the bucket's object ownership setting in this cluster disables ACLs"
         if is_blocked:
             self._target.call("DELETE", path_of(bucket), query={BLOCK: ""}).body()
             self._record.set_setting(bucket, BLOCK, CopiedSetting("", ""))
@@ -340,29 +356,33 @@ class Settings:
 
 
 def unsupported(bucket: str, found: SourceSettings) -> Iterator[str]:
-    """A line for each of these settings that an import cannot copy."""
+    """Yield a report line for each of the source's settings that an import cannot copy."""
     yield from (f"{bucket}: {SETTINGS[name].title}" for name in found.documents if name in _UNSUPPORTED)
     yield from _left_out(bucket, found)
 
 
 def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:
-    """A line for each thing that is never copied. That includes grants to single users, whose ids mean nothing here."""
+    """Yield a report line for each part of the settings that is never copied. This includes ACL grants to individual
+    users, whose ids have no meaning in this cluster."""
     yield from (f"{bucket}: {line}" for line in found.left_out)
     grants = () if found.acl is None else found.acl.grants
     if to_users := [f"{permission} for {who}" for who, permission in grants if not who.startswith(GROUPS)]:
-        yield f"{bucket}: grants to single users in its access control list: {', '.join(to_users)}"
+        yield f"{bucket}: ACL grants to individual users are not imported: {', '.join(to_users)}"
     for code in sorted(set(found.unreadable.values())):
         titles = ", ".join(title for title, each in found.unreadable.items() if each == code)
         yield f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
 
 
 def _would_expose(key: str) -> str:
-    return f"it could make objects public that were not imported, such as {key!r}; set it yourself if they may be"
+    return (
+        f"this setting could expose objects that were not imported, such as {key!r}; if they may be public, "
+        "set it manually"
+    )
 
 
 def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
-    """Whether a setting can make objects public. The public access block and the object ownership can do so, because
-    they decide whether the ACLs of objects take effect."""
+    """Return whether a setting can make objects public. This includes the public access block and the object ownership,
+    because they determine whether object ACLs take effect."""
     if name == BLOCK:
         return not set(present.split()) <= set(value_of(name, document).split())
     if name == OWNERSHIP:
@@ -373,7 +393,7 @@ def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
 def _is_public(bucket: str, policy: bytes) -> bool:
     try:
         return is_public(parse_policy(policy, "bucket", bucket))
-    except Refused:  # no policy, or one that this cluster refuses too
+    except Refused:  # the policy is empty, or this cluster would reject it anyway
         return False
 
 
@@ -382,8 +402,10 @@ def _acl_value(grants: list[Grant]) -> str:
 
 
 def value_of(name: str, document: bytes) -> str:
-    """The value of a document, independent of its formatting, or an empty string for no document. The value of a public
-    access block is the names of the flags that are set."""
+    """Return a normalized value of a setting's document, which does not depend on its formatting.
+
+    The value is empty if there is no document. For a public access block, the value lists the flags that are set.
+    """
     try:
         if name == "policy":
             return json.dumps(json.loads(as_given(document.decode())), sort_keys=True)
@@ -392,11 +414,11 @@ def value_of(name: str, document: bytes) -> str:
         return document.decode(errors="replace")
     if name == BLOCK:
         return " ".join(sorted(flag.name for flag in root.children if flag.text.strip().lower() == "true"))
-    return " ".join(map(_element_value, root.children))  # not sorted: the order of CORS rules matters
+    return " ".join(map(_element_value, root.children))  # not sorted, because the order of CORS rules matters
 
 
 def _element_value(node: xml.Node) -> str:
-    if node.name == "KMSMasterKeyID":  # each store has its own form of the ARN
+    if node.name == "KMSMasterKeyID":  # compare only the key name, because ARN formats differ between stores
         return f"{node.name}({quote(node.text.replace('/', ':').rpartition(':')[2])})"
     inner = " ".join(sorted(map(_element_value, node.children))) if node.children else quote(node.text)
     return f"{node.name}({inner})"

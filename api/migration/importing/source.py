@@ -1,4 +1,5 @@
-"""The client for the source of an import. It finds each bucket's region, uses proxies, and waits when throttled."""
+"""The S3 client for the source of an import. It discovers each bucket's region, supports proxies, and backs off when
+throttled."""
 
 import contextlib
 import re
@@ -15,44 +16,49 @@ from cluster.errors import Refused, TrilithError
 from cluster.outside_proxy import environment_proxy_for
 
 THROTTLED_ATTEMPTS = 30
-"""Attempts of a request that the source throttles (more than four minutes without Retry-After)."""
+"""The number of attempts for a request that the source throttles. Without Retry-After, these attempts last more than
+four minutes."""
 
 _MOVES_MAX = 3
-"""A store may first correct the region of the signature, and then name another endpoint."""
+"""The maximum number of redirects per request. A store may first correct the signature's region, and then redirect to
+another endpoint."""
 
 
 class SourceStore(NamedTuple):
-    """A store to import. `name` identifies it in the record. `connect` makes a client for one thread."""
+    """A store to import from. `name` identifies the store in the import record. `connect` creates a client for one
+    thread."""
 
     name: str
     connect: Callable[[], S3Client]
 
 
 class BucketEndpoint(NamedTuple):
-    """Where a bucket is served, and the region for its signatures."""
+    """The endpoint that serves a bucket, and the region with which requests for the bucket are signed."""
 
     endpoint: str
     region: str
 
 
 class SourceClient(S3Client):
-    """Calls the source. Clients that share `places` share what they have found out about buckets."""
+    """An S3 client for the source of an import. Clients that are given the same `places` dictionary share the bucket
+    endpoints that they discover."""
 
     retry_after_s_max = 600.0
     side = "source"
-    """Names the store in the details of errors."""
+    """The value of `store` in the details of this client's errors. It shows which store caused an error."""
 
     def __init__(
         self, access: Access, region: str = DEFAULT_REGION, places: dict[str, BucketEndpoint] | None = None
     ) -> None:
-        """Raises Refused (BadProxy)."""
+        """Create a client for the source. Raises Refused (BadProxy) if the proxy in the environment is invalid."""
         super().__init__(access, region=region)
         self._home = self._place = BucketEndpoint(access.endpoint, region)
         self._places = {} if places is None else places
         self._proxy = environment_proxy_for(access.endpoint)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """Send a request to the place of its bucket. `is_from_source` is true for the errors."""
+        """Send a request to the endpoint of its bucket, following redirects. Errors are tagged with the store that
+        caused them (see `is_from_source`)."""
         bucket = path.split("/")[1]
         for moves in range(_MOVES_MAX + 1):
             self._move(self._places.get(bucket, self._home))
@@ -64,10 +70,10 @@ class SourceClient(S3Client):
                 if place == self._place or moves == _MOVES_MAX:
                     raise
                 self._places[bucket] = place
-        raise AssertionError("the last attempt returns or raises")
+        raise AssertionError("unreachable: the last attempt must return or raise")
 
     def attempts_for(self, error: TrilithError) -> int:
-        """Throttling gets more attempts than other errors."""
+        """Return the maximum number of attempts after this error. Throttling gets more attempts than other errors."""
         is_throttled = status_of(error) == "429" or error.code == "SlowDown"
         is_throttled |= status_of(error) == "503" and (error.retry_after_s is not None or error.code == "Http503")
         return THROTTLED_ATTEMPTS if is_throttled else super().attempts_for(error)
@@ -79,7 +85,8 @@ class SourceClient(S3Client):
             self._place, self._region, self._proxy = place, place.region, environment_proxy_for(place.endpoint)
 
     def _named_place(self, bucket: str, detail: Mapping[str, str]) -> BucketEndpoint:
-        """The place that a refusal names. The scheme stays, and requests never leave the source's domain."""
+        """Return the endpoint and region to which an error response redirects. The URL scheme is kept, and redirects
+        outside the source's domain are ignored."""
         endpoint, region = self._place
         if detail.get("status") not in ("301", "302", "307", "308", "400"):
             return self._place
@@ -92,12 +99,14 @@ class SourceClient(S3Client):
 
 
 def is_from_source(error: TrilithError) -> bool:
-    """Whether the source caused an error. Only bodies of the source are large enough to break."""
+    """Return whether the source caused an error. A broken body is attributed to the source, because only its responses
+    are large enough to break."""
     return error.code == "BrokenBody" or (error.detail or {}).get("store") == "source"
 
 
 def _is_related(host: str, home: str) -> bool:
-    """Whether a host is `home`, or a name in the same domain, as s3.eu-west-1.amazonaws.com is for s3.amazonaws.com."""
+    """Return whether `host` is `home` or in the same domain, such as s3.eu-west-1.amazonaws.com for
+    s3.amazonaws.com."""
     is_name = home[-1].isalpha() and ":" not in home
-    labels = 3 if re.search(r"\.\w{2,3}\.\w{2}$", home) else 2  # such as example.co.uk
+    labels = 3 if re.search(r"\.\w{2,3}\.\w{2}$", home) else 2  # three labels for a domain such as example.co.uk
     return host == home or (is_name and host.split(".")[-labels:] == home.split(".")[-labels:])

@@ -1,6 +1,7 @@
-"""The settings that a bucket can have at the source, and how to read them.
+"""Defines the settings that a source bucket can have, and reads them.
 
-A new setting needs one row in `SETTINGS`. It is named in reports, and is copied once this cluster serves its PUT.
+To add a setting, add one entry to `SETTINGS`. The setting then appears in reports, and is copied once this cluster
+implements its PUT operation.
 """
 
 import contextlib
@@ -23,8 +24,11 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 
 
 class Setting(NamedTuple):
-    """`default` is the value in a new bucket of a cluster with default settings. `withdrawn` means that the copy is
-    deleted when the source no longer has the setting."""
+    """A kind of bucket setting.
+
+    `title` is its name in reports. `default` is its value in a new bucket of a cluster with default settings.
+    `withdrawn` means that the import deletes the setting when the source no longer has it.
+    """
 
     title: str
     default: str = ""
@@ -36,19 +40,20 @@ OWNERSHIP = "ownershipControls"
 LOCK = "object-lock"
 
 SETTINGS = {
-    # These two are never revoked, because that would open the bucket.
+    # The import never deletes the object ownership or the public access block, because that could make the bucket
+    # public.
     OWNERSHIP: Setting("object ownership", "Rule(ObjectOwnership(BucketOwnerEnforced))"),
     BLOCK: Setting("the public access block", "BlockPublicAcls IgnorePublicAcls"),
     "tagging": Setting("tags", withdrawn=True),
     "cors": Setting("CORS rules", withdrawn=True),
-    "requestPayment": Setting("the payer of requests", "Payer(BucketOwner)"),
+    "requestPayment": Setting("requester pays", "Payer(BucketOwner)"),
     "lifecycle": Setting("lifecycle rules", withdrawn=True),
     "encryption": Setting("default encryption"),
     LOCK: Setting("object lock"),
     "notification": Setting("notifications"),
     "replication": Setting("replication"),
-    "website": Setting("the website", withdrawn=True),
-    "logging": Setting("access logs"),
+    "website": Setting("the website configuration", withdrawn=True),
+    "logging": Setting("access logging"),
     "accelerate": Setting("transfer acceleration"),
     "inventory": Setting("inventory reports"),
     "analytics": Setting("storage class analysis"),
@@ -56,24 +61,28 @@ SETTINGS = {
     "intelligent-tiering": Setting("intelligent tiering"),
     "policy": Setting("the policy", withdrawn=True),
 }
-"""By query parameter, in the order in which they are copied. The policy is last, because it may forbid the others."""
+"""All bucket settings by S3 query parameter, in the order in which they are copied. The policy is last, because it may
+deny changes to the other settings."""
 
 WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", BLOCK: ""}
-"""The defaults that differ in a cluster with `new_buckets = "acls"`."""
+"""The default values that replace those in `SETTINGS` if a cluster has `new_buckets = "acls"`."""
 
 GROUPS = "http://acs.amazonaws.com/groups/"
 
 
 def name_replication(document: bytes) -> tuple[bytes, list[str]]:
-    """Return an empty document, and a line for each destination. Replication cannot be copied, because no store reveals
-    a destination's address and key through S3."""
+    """Return an empty document, and a report line for each replication destination.
+
+    Replication cannot be copied, because a destination's address and access key cannot be read through S3.
+    """
     try:
         rules = xml.parse(document, "ReplicationConfiguration").all("Rule")
     except Refused as error:
         return b"", [f"replication: {error.message}"]
     arns = {one.value("Bucket") or "": None for rule in rules for one in rule.all("Destination")}
     return b"", [
-        f"replication to {arn}; set it up with `trilith target add` and `trilith replication add`" for arn in arns
+        f"replication to {arn} cannot be copied; set it up with `trilith target add` and `trilith replication add`"
+        for arn in arns
     ]
 
 
@@ -82,17 +91,17 @@ _COPYABLE = {
     "notification": notifications.copyable,
     "replication": name_replication,
 }
-"""Settings of which this cluster may accept only a part."""
+"""The filter functions for the settings that this cluster may support only in part, by S3 query parameter."""
 
 _ABSENT = ("404", "405", "501")
-"""The statuses for a setting that is not set, or that the source does not have."""
+"""The HTTP statuses that mean that a setting is not set, or that the source does not support it."""
 
 type Grant = tuple[str, str]
-"""A group's URI or a user's id, and the permission."""
+"""An ACL grant: the grantee (a group URI or a user id) and the permission."""
 
 
 class Acl(NamedTuple):
-    """An access control list. `grants` leaves out the owner's full control."""
+    """An access control list. `grants` omits the owner's full control."""
 
     owner: str
     grants: list[Grant]
@@ -102,10 +111,12 @@ class Acl(NamedTuple):
 class SourceSettings:
     """The settings of one bucket at the source.
 
-    `documents` has those that are set, by query parameter. `acl` is None if the source shows none. `unreadable` maps
-    the title of each setting that could not be read to the error's code. `left_out` names the parts of the rules
-    that `documents` lacks, and `differences` says where a setting has another effect here than at the source.
-    `is_open` means that every origin is allowed without a CORS rule.
+    * `documents` contains the settings that are set, by S3 query parameter.
+    * `acl` is None if the source returns no ACL.
+    * `unreadable` maps the title of each setting that could not be read to the error code.
+    * `left_out` describes the parts of rules that were removed from `documents`.
+    * `differences` describes where a setting has a different effect in this cluster than at the source.
+    * `is_open` means that the source allows every origin without a CORS rule.
     """
 
     documents: dict[str, bytes] = field(default_factory=dict)
@@ -118,7 +129,7 @@ class SourceSettings:
 
 
 def read_settings(client: S3Client, bucket: str) -> SourceSettings:
-    """Read all settings. Raises Unavailable only if the source does not respond."""
+    """Read all settings of a bucket. Raises Unavailable only if the source does not respond."""
     found = SourceSettings()
     for name, setting in SETTINGS.items():
         with _reading(setting.title, found.unreadable):
@@ -134,37 +145,44 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     if "cors" not in found.documents:
         with _reading(SETTINGS["cors"].title, found.unreadable):
             found.is_open = allows_every_origin(client, bucket)
-    with contextlib.suppress(TrilithError):  # the inventory reports a versioning that cannot be read
+    with contextlib.suppress(TrilithError):  # the inventory reports an unreadable versioning state
         found.left_out += _unversioned(client.document(path_of(bucket), {"versioning": ""}))
     with _reading("its access control list", found.unreadable):
         found.acl = read_acl(client, path_of(bucket), {})
     with contextlib.suppress(TrilithError):
         if KEEPS_PAST in client.headers("HEAD", path_of(bucket)):
-            found.left_out.append("its snapshots and its history; to keep one state, clone it at the source")
+            found.left_out.append(
+                "its snapshots and its history cannot be copied; to keep a snapshot, "
+                "clone it into a bucket at the source"
+            )
     with _reading("the quota", found.unreadable):
         found.quota_bytes = read_quota(client, bucket)
     return found
 
 
 def _unversioned(versioning: xml.Node) -> list[str]:
-    """A line for the keys that MinIO excludes from versioning."""
+    """Return a report line if MinIO excludes some keys from versioning."""
     keys = [f"the prefix {one.value('Prefix')!r}" for one in versioning.all("ExcludedPrefixes")]
     keys += ["folders"] if versioning.value("ExcludeFolders") == "true" else []
-    remedy = "they keep their versions here, unless `trilith lifecycle` removes those"
-    return [f"the exclusion of {' and '.join(keys)} from versioning; {remedy}"] if keys else []
+    remedy = (
+        "these keys keep their old versions after the import, unless a rule set with `trilith lifecycle` removes them"
+    )
+    return [f"the exclusion of {' and '.join(keys)} from versioning is not supported; {remedy}"] if keys else []
 
 
 class _Quota(msgspec.Struct):
-    """MinIO's answer. Older releases have only `quota`."""
+    """MinIO's response to `get-bucket-quota`. Older releases return only `quota`."""
 
     size: int = 0
     quota: int = 0
 
 
 def read_quota(client: S3Client, bucket: str) -> int:
-    """A bucket's quota in bytes, from MinIO's admin API. It is 0 if there is none, or if the source is another store.
+    """Return a bucket's quota in bytes from MinIO's admin API, or 0 if there is no quota or the source does not support
+    the call.
 
-    A proxy may replace the Server header, so every store but Amazon S3 gets the request. Raises MinIO's errors.
+    A proxy may replace the Server header, so the request is sent to every store except Amazon S3. Errors are raised
+    only if the source identifies itself as MinIO.
     """
     server = client.server
     if server == "AmazonS3":
@@ -182,7 +200,7 @@ def read_quota(client: S3Client, bucket: str) -> int:
 
 
 def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
-    """The access control list of a bucket or an object. Raises the errors of the store."""
+    """Return the access control list of a bucket or an object. Raises the errors of the store."""
     document = client.document(path, query | {"acl": ""})
     owner = next((each.value("ID") or "" for each in document.all("Owner")), "")
     grants = [
@@ -192,12 +210,13 @@ def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
         for grantee in grant.all("Grantee")
         if (permission := grant.value("Permission"))
     ]
-    # Garage names no owner, and shows the permissions of the key that asks.
+    # Garage reports no owner, and lists the permissions of the requesting access key as grants, so omit those too.
     return Acl(owner, [grant for grant in grants if grant[0] not in (owner, client.access_key)])
 
 
 def has_object_acls(client: S3Client, bucket: str) -> bool:
-    """Whether objects can have ACLs that take effect. MinIO and Garage have none, and name no owner of a bucket."""
+    """Return whether the objects in a bucket can have effective ACLs. MinIO and Garage have no object ACLs, and are
+    recognized because they report no bucket owner."""
     with _reading("", {}):
         if b"BucketOwnerEnforced" in client.call("GET", path_of(bucket), query={OWNERSHIP: ""}).body():
             return False
@@ -208,7 +227,8 @@ def has_object_acls(client: S3Client, bucket: str) -> bool:
 
 @contextlib.contextmanager
 def _reading(title: str, unreadable: dict[str, str]) -> Iterator[None]:
-    """Enter an error response in `unreadable`, unless it means that there is no such setting."""
+    """Catch an error response and add its code to `unreadable`, unless the response only means that the setting does
+    not exist."""
     try:
         yield
     except TrilithError as error:
@@ -219,14 +239,15 @@ def _reading(title: str, unreadable: dict[str, str]) -> Iterator[None]:
 
 
 def is_set(document: bytes) -> bool:
-    """Whether a response has a value. SeaweedFS answers with a listing if it does not know a setting."""
+    """Return whether a response document contains a value for the setting. SeaweedFS responds with a bucket listing if
+    it does not support a setting."""
     try:
         root = xml.parse(document, root_of(document))
     except Refused:
-        return bool(document.strip())  # a policy is JSON
+        return bool(document.strip())  # not XML, such as a JSON bucket policy
     return root.name != "ListBucketResult" and _has_value(root)
 
 
 def _has_value(node: xml.Node) -> bool:
-    is_flag = node.name == "EventBridgeConfiguration"  # the only element that means something when it is empty
+    is_flag = node.name == "EventBridgeConfiguration"  # the only element that has an effect when it is empty
     return node.name != "IsTruncated" and (is_flag or bool(node.text.strip()) or any(map(_has_value, node.children)))

@@ -1,4 +1,4 @@
-"""What the passes of `--follow` have found for each key, so that a pass over a few keys can correct the totals."""
+"""Stores the per-key results of the passes of `--follow`, so that a pass over only a few keys can update the totals."""
 
 from collections.abc import Iterable, Mapping
 
@@ -14,7 +14,7 @@ _decode = msgspec.msgpack.Decoder(Count).decode
 
 
 class Tally(Scratch):
-    """The count of each key, and the keys that the next pass must compare again. Thread-safe."""
+    """The version counts of each key, and the keys that the next pass must compare again. Thread-safe."""
 
     def __init__(self) -> None:
         super().__init__(
@@ -23,11 +23,12 @@ class Tally(Scratch):
         )
 
     def put(self, bucket: str, key: str, count: Count, source: Versions) -> None:
-        """Store the count of a key, and its versions at the source."""
+        """Store the version counts of a key, and its versions at the source."""
         self.execute("INSERT OR REPLACE INTO counts VALUES (?, ?, ?, ?)", bucket, key, _encode(count), _encode(source))
 
     def take(self, bucket: str, keys: Iterable[str] | None) -> Count:
-        """Remove the counts of some keys, and return their sum. None removes all counts, and returns no sum."""
+        """Remove the counts of the given keys, and return their sum. If `keys` is None, remove all counts of the bucket
+        and return zero counts."""
         total = Count()
         if keys is None:
             self.execute("DELETE FROM counts WHERE bucket = ?", bucket)
@@ -38,17 +39,18 @@ class Tally(Scratch):
         return total
 
     def unsettle(self, bucket: str, key: str) -> None:
-        """Have the next pass compare a key again."""
+        """Mark a key so that the next pass compares it again."""
         self.execute("INSERT OR IGNORE INTO unsettled VALUES (?, ?)", bucket, key)
 
     def take_due(self, bucket: str, changed: Mapping[str, str], keys_max: int) -> dict[str, Addition | None] | None:
-        """The keys to compare after some have `changed`, in order. None if they are more than `keys_max`."""
+        """Return the keys that the next pass must compare, in order: the `changed` keys and the keys marked for another
+        comparison. Return None if there are more than `keys_max`."""
         below = (
             "INSERT OR IGNORE INTO unsettled SELECT bucket, key FROM counts WHERE bucket = ? AND key > ? AND key < ?"
         )
         for key in changed:
             self.unsettle(bucket, key)
-            self.execute(below, bucket, f"{key}/", f"{key}0")  # some releases of MinIO delete `a/b` together with `a`
+            self.execute(below, bucket, f"{key}/", f"{key}0")  # some MinIO releases delete `a/b` together with `a`
         rows = self.execute("SELECT key FROM unsettled WHERE bucket = ? ORDER BY key LIMIT ?", bucket, keys_max + 1)
         self.execute("DELETE FROM unsettled WHERE bucket = ?", bucket)
         return (

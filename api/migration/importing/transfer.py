@@ -1,15 +1,18 @@
-"""Copies one version of an object, in the parts that it has at the source.
+"""Copies one version of an object, keeping the part boundaries that it has at the source.
 
-An object that was stored in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly
+An object that was uploaded in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly
 these bytes or nothing. The ETag of a multipart object is the MD5 of the parts' MD5s, and is compared before the upload
-is completed. The checksum that a client has stored is verified and kept in the same way. A cluster that accepts no
-`Original` refuses parts under 5 MiB, so they are joined, and a second read compares the copy with the source's ETag.
+is completed. A checksum that a client has stored is verified and kept in the same way.
 
-Some ETags cannot be computed: those of encrypted objects, and of objects whose parts cannot be read one by one. Such an
-object is read a second time, and both reads must give the same bytes. That detects damage in transit, but not damage on
-the source's disks.
+A cluster that does not accept an `Original` (the source's id, date and ETag) rejects parts under 5 MiB. Such parts are
+merged, and a second read compares the copy with the source's ETag.
 
-A copy under SSE-KMS has no MD5 as its ETag. So each of its parts is read twice, and sent with Content-MD5.
+The ETag cannot be computed for encrypted objects, or for objects whose parts cannot be read individually. Such an
+object is read a second time, and both reads must return the same bytes. That detects corruption in transit, but not
+corruption on the source's disks.
+
+The ETag of a copy that is encrypted with SSE-KMS is not an MD5. So each of its parts is read twice, and sent with
+Content-MD5.
 """
 
 import contextlib
@@ -54,15 +57,18 @@ _PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MI
 """Part sizes that clients commonly use. They are tried when the source does not report an object's parts."""
 
 _NO_SUCH_PART = frozenset({"InvalidArgument", "InvalidPart", "InvalidPartNumber", "InvalidRange", "NotImplemented"})
-"""Errors for a part that is empty, for parts whose numbers have gaps, and of stores that serve no parts."""
+"""The error codes of a GET by part number if the part is empty, if the part numbers have gaps, or if the store cannot
+serve individual parts."""
 
 _ENDED = Retention("GOVERNANCE", 1000)
-"""A write with this retention does not get the bucket's default. It has ended, so it can be removed afterwards."""
+"""An already expired retention. Writing a copy with it prevents the bucket's default retention from applying, and it
+can be removed afterwards."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stores:
-    """The clients of one thread. `extra` is a second client of the source, used while `source` is reading a body."""
+    """The S3 clients of one worker thread. `extra` is a second client for the source, which is used while `source` is
+    reading a body."""
 
     source: S3Client
     extra: S3Client
@@ -71,10 +77,10 @@ class Stores:
 
 @dataclass(slots=True)
 class Copied:
-    """The result of a transfer.
+    """The result of copying one version.
 
-    `mark` identifies the copy. `lost` lists the object's features that could not be copied. `read_twice` means that
-    the copy was verified only by reading the source again.
+    `mark` identifies the copy in the import record. `lost` lists the object's features that could not be copied.
+    `read_twice` means that the copy was verified only by reading the source again.
     """
 
     mark: str
@@ -84,7 +90,7 @@ class Copied:
 
 @dataclass(frozen=True, slots=True)
 class _Part:
-    """A range of the object, as a query or a header of a GET."""
+    """A part of an object, expressed as the query (`partNumber`) or the header (`Range`) that selects it in a GET."""
 
     query: dict[str, str]
     headers: dict[str, str]
@@ -94,22 +100,26 @@ _WHOLE = _Part({}, {})
 
 
 class _SmallPart(Exception):
-    """A part other than the last is smaller than this cluster allows."""
+    """Raised if a part other than the last is smaller than this cluster's minimum part size."""
 
 
 class _WrongChecksum(Exception):
-    """The bytes may not match the source's checksum, but the ETag can verify them."""
+    """Raised if the content may not match the source's checksum, so that the copy is retried without the checksum and
+    verified by its ETag."""
 
 
 @dataclass
 class Transfer:
-    """Copies one version.
+    """Copies one version from the source to this cluster.
 
-    `versioned` means that the source's bucket has or had versioning. `condition` has the conditional headers for the
-    write that makes the copy visible. `on_bytes` is called with the size of each piece. `opaque_etags` means that the
-    source's ETags may not be MD5s, even if they look like MD5s. With `has_acls`, the object's ACL is read, so that
-    the report can name it. With `has_lock`, the copy gets the object's retention and legal hold. `original` has the id,
-    date and ETag for the copy. `retains_by_default` means that the bucket here has a default retention.
+    * `versioned` means that the source's bucket has or had versioning.
+    * `condition` contains the conditional headers for the write that makes the copy visible.
+    * `on_bytes` is called with the size of each transferred piece.
+    * `original` contains the id, date and ETag for the copy.
+    * `opaque_etags` means that the source's ETags may not be MD5s, even if they look like MD5s.
+    * With `has_acls`, the object's ACL is read, so that the report can mention it.
+    * With `has_lock`, the copy gets the object's retention and legal hold.
+    * `retains_by_default` means that the bucket in this cluster has a default retention.
     """
 
     stores: Stores
@@ -135,8 +145,11 @@ class Transfer:
         self._has_checksum = self._has_ended_retention = False
 
     def run(self) -> Copied:
-        """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
-        `NoSuchKey` means that the version differs from its listing."""
+        """Copy the version.
+
+        Raises Corrupt (ChecksumMismatch) if verification fails, and the errors of both stores. `PreconditionFailed` or
+        `NoSuchKey` means that the version has changed since it was listed.
+        """
         try:
             while True:
                 try:
@@ -146,20 +159,21 @@ class Transfer:
                 except Refused as error:
                     is_of_target = (error.detail or {}).get("method") in ("PUT", "POST")
                     if error.code == "NotImplemented" and is_of_target and not self._stays_plain:
-                        self._stays_plain = True  # this cluster is at a feature level without encryption
+                        self._stays_plain = True  # this cluster's feature level does not support encryption
                     elif error.code == "InvalidStorageClass" and not self._stays_standard:
                         self._stays_standard = True
                     elif error.code == "BadDigest":
-                        raise self._mismatch("its bytes do not match their MD5 or their checksum") from error
+                        raise self._mismatch("its content does not match its MD5 or its checksum") from error
                     else:
                         raise
                 self.stores.source.close()
         except BaseException:
-            self.stores.source.close()  # a response may be unread
+            self.stores.source.close()  # the connection may have an unread response
             raise
 
     def _without_ended_retention(self, copied: Copied) -> Copied:
-        """After a kill or a refusal the copy keeps that retention, which protects nothing."""
+        """Remove the expired placeholder retention from the copy, and return `copied`. After a crash or a refusal the
+        copy keeps that retention, which has no effect."""
         if self._has_ended_retention:
             query = {"retention": "", "versionId": version_id_in(copied.mark)}
             with suppress_refused("AccessDenied", "ObjectLocked", "NoSuchVersion"):
@@ -178,18 +192,21 @@ class Transfer:
     def _get(self, part: _Part | None = None) -> Response:
         query, headers = ({}, SHOW_CHECKSUM) if part is None else (part.query, part.headers)
         etag = self.version.etag
-        # SeaweedFS compares If-Match with the current version, even if the request names another.
-        # MinIO compares it with a sealed ETag for an encrypted folder.
+        # Send If-Match only where it is reliable. SeaweedFS compares it with the current version, even if the request
+        # specifies another version. For an encrypted folder, MinIO compares it with the encrypted ETag.
         condition = {"If-Match": f'"{etag}"'} if etag and not self._which and not self._path.endswith("/") else {}
         response = self.stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
         shown = _etag(response)
         is_of_part = "x-amz-mp-parts-count" in response.headers and not _IN_PARTS.fullmatch(shown)
         is_other_size = part is None and _length(response) not in (-1, self.version.size)
         if is_other_size or (shown not in ("", etag) and not is_of_part):
-            raise Refused("PreconditionFailed", f"GET {self._path} has another ETag or size than was listed")
+            raise Refused(
+                "PreconditionFailed",
+                f"GET {self._path} returned a different ETag or size than the listing; the object may have changed",
+            )
         return response
 
-    # ---- stored by one request
+    # ---- single-part objects
 
     def _whole(self) -> Copied:
         first, etag = self._get(), self.version.etag
@@ -229,8 +246,10 @@ class Transfer:
         again: Callable[[], Response],
         expected: str | None,
     ) -> Response:
-        """PUT the body of `first`, or of `again` in additional attempts. Raises Refused (BadDigest) unless the body has
-        the `expected` MD5."""
+        """Upload the body of the response `first` with a PUT. A retry calls `again` to get a fresh response.
+
+        Raises Refused (BadDigest) if the body does not have the `expected` MD5.
+        """
         readings: list[_Reading] = []
 
         def body() -> _Reading:
@@ -243,7 +262,7 @@ class Transfer:
             headers = headers | md5_header(bytes.fromhex(expected))
         size = _length(first)
         if size < 0:
-            raise self._mismatch("the source does not state its length")
+            raise self._mismatch("the source's response has no Content-Length")
         if not size:
             first.body()  # http.client must read the empty body before the next request
         response = self.stores.target.call("PUT", self._path, query=query, headers=headers, body=body, size=size)
@@ -256,7 +275,7 @@ class Transfer:
         )
         if self.original is not None:
             headers |= original_header(self.original)
-            if self.has_lock:  # such a write may also have a retention that has ended
+            if self.has_lock:  # a write with an `Original` may also set an expired retention
                 hold = {"ON": True, "OFF": False}.get(response.headers.get(HOLD, "").upper())
                 retention = lock_in(response.headers).retention
                 self._has_ended_retention = retention is None and self.retains_by_default
@@ -271,13 +290,15 @@ class Transfer:
             lost.append("checksums that this cluster cannot compute from the bytes")
         if self.retains_by_default and MODE not in headers:
             lost.append("the lack of a retention, because the bucket's default retention applies to later copies")
-        if lost and self.original and self.original.version_id:  # after a kill, the copy would count as equal
+        # Record the losses first, or after a crash the copy would count as equal.
+        if lost and self.original and self.original.version_id:
             mark = mark_of_losses(mark_of_copy(self.original.version_id, self.version.etag))
             self.record.add(self.bucket, self.version.key, [(mark, "\n".join(lost))])
         return headers, lost
 
     def _hides_md5(self, headers: Mapping[str, str]) -> bool:
-        """Whether a copy with these headers gets SSE-KMS, if only by the default of its bucket."""
+        """Return whether a copy with these headers is encrypted with SSE-KMS, either explicitly or by the bucket's
+        default. Its ETag is then not an MD5."""
         if ENCRYPTION in headers:
             return headers[ENCRYPTION] == "aws:kms"
         try:
@@ -289,25 +310,28 @@ class Transfer:
     def _mismatch(self, why: str) -> Corrupt:
         return Corrupt("ChecksumMismatch", f"{self.bucket}/{self.version.key} was not copied: {why}")
 
-    # ---- stored in parts
+    # ---- multipart objects
 
     def _in_parts(self) -> Copied:
-        """Copy the parts as they are. If that fails, copy ranges and verify them by the parts, or else by ranges."""
+        """Copy a multipart object with its original parts. If that is not possible, copy byte ranges instead, and
+        verify them against the original parts or by a second read."""
         source = mark_of_source(self.version)
         if self.version.listed_etag is not None:
-            source += f" {self.version.etag}"  # parts of an earlier object with the same listing are not reused
+            source += f" {self.version.etag}"  # never reuse parts of an older object with the same listing entry
         self._read_checksum(
             self.stores.source.headers("HEAD", self._path, query=self._which, headers=SHOW_CHECKSUM), in_parts=True
         )
-        # An earlier release or run may have begun an upload without the checksum, or without `_ENDED`.
+        # Abort an upload that an earlier release or run may have started without the checksum, or without the expired
+        # retention `_ENDED`.
         suffixes = [self._checksum.algorithm] if self._checksum else []
         for suffix in suffixes + ["default"] * self.retains_by_default:
             for earlier in (source, f"{source} in ranges"):
                 self._abort(earlier)
             source += f" {suffix}"
-        in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
+        in_ranges = source + " in ranges"  # so that a later run never resumes this upload with the source's parts
         ranges = self._ranges()
-        if not _IN_PARTS.fullmatch(self.version.etag):  # too large for one request here, but not at the source
+        # A single-part object that is too large for one PUT to this cluster.
+        if not _IN_PARTS.fullmatch(self.version.etag):
             return self._upload(ranges, self._get(ranges[0]), in_ranges, [_WHOLE])
         with suppress_refused(*_NO_SUCH_PART):
             first = self._get(_by_number(1))
@@ -321,12 +345,15 @@ class Transfer:
         return self._upload(ranges, self._get(ranges[0]), in_ranges, ranges)
 
     def _upload(self, parts: list[_Part], first: Response, source: str, originals: list[_Part]) -> Copied:
-        """Store the parts. `first` is the open response for the first part. The upload is recorded under the mark
-        `source`. `originals` are the parts at the source, as far as they are known."""
+        """Copy the object with a multipart upload of `parts`, and verify the result.
+
+        `first` is the open response for the first part. The upload is recorded under the mark `source`. `originals` are
+        the object's parts at the source, as far as they are known.
+        """
         headers, lost = self._description(first)
         upload, stored = self._open_upload(headers | (self._checksum.upload_headers if self._checksum else {}), source)
         if 1 in stored:
-            self.stores.source.close()  # `first` is not read
+            self.stores.source.close()  # discard the unread response for part 1, which is already stored
         etags, md5s, hides_md5 = [], [], self._hides_md5(headers)
         for number, part in enumerate(parts, 1):
             if number in stored:
@@ -357,7 +384,8 @@ class Transfer:
         except Refused as error:
             if error.code in ("BadDigest", "VersionIdTaken"):
                 self._abort(source)
-            # A composite checksum depends on the sizes of the parts.
+            # Retry without the checksum if the content is verified, or if a composite checksum cannot match because the
+            # part sizes differ.
             if (
                 error.code == "BadDigest"
                 and self._checksum
@@ -368,14 +396,14 @@ class Transfer:
         lost += changes(self.version, headers, response.headers, etag)
         self.record.set_upload(self.bucket, self.version.key, source, None)
         mark = _mark(response, etag)
-        if "x-amz-version-id" not in response.headers:  # the header is missing after a slow completion
+        if "x-amz-version-id" not in response.headers:  # a slow completion responds without this header
             copy = head(self.stores.target, self.bucket, self.version.key)
             mark = mark if copy is None or copy.etag != etag else mark_of_copy(copy.version_id, etag)
         return Copied(mark, lost, read_twice=not is_verified and self._checksum is None)
 
     def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
-        """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO
-        computes the ETag before it compresses."""
+        """Return whether the source's ETag was computed from the MD5s of exactly these parts. Compression does not
+        matter, because MinIO computes the ETag before it compresses."""
         if self.opaque_etags or ENCRYPTION in first.headers or VERIFIED in first.headers:
             return False
         if (found := _IN_PARTS.fullmatch(self.version.etag)) is None:
@@ -383,7 +411,7 @@ class Transfer:
         return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
 
     def _ranges(self) -> list[_Part]:
-        """Parts of equal size, as most clients make them."""
+        """Split the object into byte ranges of equal size, guessing the part size that the original client used."""
         size, found = self.version.size, _IN_PARTS.fullmatch(self.version.etag)
         step = LARGE_PART_BYTES
         if found is not None and (count := max(1, int(found[1]))):
@@ -395,7 +423,7 @@ class Transfer:
         ]
 
     def _open_upload(self, headers: dict[str, str], source: str) -> tuple[str, dict[int, str]]:
-        """Resume this version's interrupted upload, or begin a new one. Returns the upload id and the ETags of the
+        """Resume this version's interrupted upload, or start a new upload. Return the upload id and the ETags of the
         parts that are already stored."""
         target, key = self.stores.target, self.version.key
         upload = self.record.upload(self.bucket, key, source)
@@ -409,13 +437,15 @@ class Transfer:
     def _verify(
         self, parts: list[_Part], etags: list[str], originals: list[_Part], upload: str, *, is_md5: bool
     ) -> None:
-        """Verify an upload that has another ETag than the source, by a second read. Raises Corrupt
-        (ChecksumMismatch)."""
+        """Verify an upload whose ETag differs from the source's ETag, by reading the source a second time. Raises
+        Corrupt (ChecksumMismatch) if the content differs."""
         if is_md5 and parts == originals:
-            raise self._mismatch(f"its parts have the ETag {etag_of_parts(etags)} instead of {self.version.etag}")
+            raise self._mismatch(
+                f"its copied parts result in the ETag {etag_of_parts(etags)} instead of {self.version.etag}"
+            )
         sizes = [size for _, _, size in stored_parts(self.stores.target, self._path, upload)]
         if sum(sizes) != self.version.size:
-            raise self._mismatch(f"its parts have {sum(sizes)} bytes instead of {self.version.size}")
+            raise self._mismatch(f"its copied parts total {sum(sizes)} bytes instead of {self.version.size}")
         of_originals: list[str] = []
 
         def pieces() -> Iterator[bytes]:
@@ -429,12 +459,13 @@ class Transfer:
         reading = _Reading(pieces(), lambda _: None)
         for number, (size, etag) in enumerate(zip(sizes, etags, strict=True), 1):
             if reading.md5_of_next(size) != etag:
-                raise self._mismatch(f"two readings of part {number} differ")
+                raise self._mismatch(f"the source returned different content for part {number} on a second read")
         if reading.read(1) or (is_md5 and self.version.etag not in (etag_of_parts(of_originals), *of_originals)):
-            raise self._mismatch(f"its parts do not have the ETag {self.version.etag}")
+            raise self._mismatch(f"its parts do not match its ETag {self.version.etag}")
 
     def _abort(self, source: str) -> None:
-        """Close the open response of the source, and abort the upload with this mark, if there is one."""
+        """Close the source's open response, and abort the upload that is recorded under the mark `source`, if there is
+        one."""
         self.stores.source.close()
         if (upload := self.record.upload(self.bucket, self.version.key, source)) is not None:
             self.record.set_upload(self.bucket, self.version.key, source, None)
@@ -450,12 +481,13 @@ class Transfer:
             self._final | (self._checksum.header if self._checksum else {}),
         )
         if stored != etag:
-            raise self._mismatch(f"this cluster has stored {stored} instead of {etag}")
+            raise self._mismatch(f"this cluster stored it with the ETag {stored} instead of {etag}")
         return response
 
 
 def changes(version: Version, sent: Container[str], received: Container[str] | Message, etag: str) -> Iterator[str]:
-    """The differences of a copy that only the headers and the ETag in this cluster's response show."""
+    """Yield the ways in which a copy differs from its original, according to the headers and the ETag in this cluster's
+    response."""
     if version.etag not in ("", etag):
         yield "ETags of objects"
     if ENCRYPTION in received and ENCRYPTION not in sent:
@@ -463,7 +495,7 @@ def changes(version: Version, sent: Container[str], received: Container[str] | M
 
 
 class _Reading:
-    """A body in pieces, as a file."""
+    """A file-like reader over an iterator of body pieces."""
 
     def __init__(self, pieces: Iterator[bytes], on_bytes: Callable[[int], None]) -> None:
         self._pieces = pieces
@@ -471,14 +503,15 @@ class _Reading:
         self._on_bytes = on_bytes
 
     def read(self, size: int, /) -> bytes:
-        """Up to `size` bytes, empty at the end. Raises Unavailable (BrokenBody)."""
+        """Return up to `size` bytes, or empty bytes at the end of the body. Raises Unavailable (BrokenBody) if the body
+        is cut off."""
         piece = self._left or next(self._pieces, b"")
         self._left, piece = piece[size:], piece[:size]
         self._on_bytes(len(piece))
         return piece
 
     def md5_of_next(self, size: int) -> str:
-        """Read up to `size` bytes, and return the MD5 of these bytes alone."""
+        """Read up to `size` bytes, and return the MD5 of just these bytes."""
         found = hashlib.md5(usedforsecurity=False)
         while size and (piece := self.read(size)):
             found.update(piece)
@@ -487,7 +520,7 @@ class _Reading:
 
 
 def _read(response: Response) -> str:
-    """The MD5 of a whole body."""
+    """Read an entire response body, and return its MD5."""
     found = hashlib.md5(usedforsecurity=False)
     for piece in response.pieces():
         found.update(piece)
@@ -503,7 +536,7 @@ def _mark(response: Response, etag: str) -> str:
 
 
 def _length(response: Response) -> int:
-    """The length of the body, -1 if it is not stated."""
+    """Return the Content-Length of a response, or -1 if it has none."""
     length = response.headers.get("Content-Length", "")
     return int(length) if length.isdecimal() else -1
 

@@ -1,4 +1,5 @@
-"""Threads that copy keys. They are daemon threads, so Ctrl-C ends the command at once, even within a large object."""
+"""The worker threads that copy keys. They are daemon threads, so Ctrl-C stops the command immediately, even in the
+middle of a large object."""
 
 import contextlib
 import queue
@@ -17,13 +18,13 @@ type Job = Callable[[Stores], None]
 
 
 class Workers:
-    """A bounded queue of jobs, and threads that each have their own clients. After a job raises an error, no additional
-    job runs until `reset` is called."""
+    """A thread pool with a bounded job queue, in which each thread has its own S3 clients. After a job raises an error,
+    no other job runs until `reset` is called."""
 
     def __init__(
         self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client], large_count: int = 0
     ) -> None:
-        """At most `large_count` of the threads, if that is given, run large jobs at the same time."""
+        """Start `count` threads. If `large_count` is given, at most that many threads run large jobs concurrently."""
         self._large = threading.Semaphore(large_count or count)
         self._jobs: queue.Queue[Job | None] = queue.Queue(max(count, (large_count or count) * _WAITING_PER_THREAD))
         self._error: Exception | None = None
@@ -33,12 +34,13 @@ class Workers:
             threading.Thread(target=self._run, args=(stores,), daemon=True).start()
 
     def submit(self, job: Job) -> None:
-        """Add a job, and wait while the queue is full. Raises the error of an earlier job."""
+        """Queue a job, and wait while the queue is full. If an earlier job has failed, raise its error instead."""
         self._check()
         self._jobs.put(job)
 
     def submit_large(self, job: Job) -> None:
-        """As `submit`, for a job that needs large buffers here and in the cluster."""
+        """Queue a job that needs large buffers in this process and in the cluster. Only a limited number of such jobs
+        run concurrently."""
 
         def limited(stores: Stores) -> None:
             with self._large:
@@ -48,7 +50,8 @@ class Workers:
         self.submit(limited)
 
     def map[T](self, function: Callable[[Stores, str], T], keys: Iterable[str]) -> Iterator[tuple[str, T]]:
-        """Each key with its result, in order. Raises the error of the first job that fails."""
+        """Run `function` for each key in parallel, and yield each key with its result, in order. Raises the error of
+        the first job that fails."""
         results: dict[str, T] = {}
 
         def run(key: str, stores: Stores) -> None:
@@ -66,12 +69,12 @@ class Workers:
         self._check()
 
     def reset(self) -> None:
-        """Wait for the jobs of a pass that has failed, and forget its error."""
+        """Wait for the remaining jobs of a failed pass, and clear the stored error."""
         self._jobs.join()
         self._error = None
 
     def close(self) -> None:
-        """Drop the waiting jobs. Each thread closes its clients and ends after its current job."""
+        """Discard the queued jobs. Each thread finishes its current job, closes its clients and exits."""
         self._error = InterruptedError()
         with contextlib.suppress(queue.Empty):
             while True:
@@ -88,7 +91,7 @@ class Workers:
             try:
                 if self._error is None:
                     job(stores)
-            except Exception as error:  # noqa: BLE001 - raised in the main thread
+            except Exception as error:  # noqa: BLE001 - re-raised in the main thread
                 self._error = error
             finally:
                 self._jobs.task_done()

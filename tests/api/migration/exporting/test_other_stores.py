@@ -91,7 +91,9 @@ async def test_each_refusal_names_its_cause_and_the_store():
         assert "TARGET_SECRET_ACCESS_KEY" in refusal(target.endpoint, secret="")
         said = refusal(target.endpoint, secret="wrong")
         assert f"the target {target.endpoint}: " in said
-        assert "TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY need a key with all rights there" in said
+        assert (
+            "TARGET_ACCESS_KEY_ID and TARGET_SECRET_ACCESS_KEY must be a key with all permissions on the target" in said
+        )
 
     async with running_cluster() as ours, served(ours) as source, running_cluster() as other, served(other) as target:
         await in_thread(check)

@@ -26,5 +26,7 @@ def test_an_inventory_is_copied_after_its_destination(source, target):
         here.send_json("PUT", path, configuration()).body()
         assert imported() == []
         here.call("DELETE", path).body()
-        assert imported() == ["box: the inventory one: it was set or removed in this cluster, and stays so"]
+        assert imported() == [
+            "box: inventory configuration one: it was set or removed in this cluster, so it is not overwritten"
+        ]
         assert inventories(here, "box") == []

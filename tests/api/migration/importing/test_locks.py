@@ -16,7 +16,9 @@ from api.migration.importing.source import SourceStore
 from api.migration.importing.workers import Workers
 from api.protocols.s3.formats.locks import BYPASS
 from cluster.config import S3Config
-from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401 - a fixture
+
+# A fixture.
+from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401
 from tests.api.migration.importing.buckets import content, put, put_parts
 from tests.api.protocols.s3.example_requests import HOLD, RETENTION
 from tests.api.protocols.s3.local_dialect import md5
@@ -110,7 +112,9 @@ async def test_the_report_names_locks_that_the_source_hides_from_the_key() -> No
                 put(root, "box", "key", b"x", content_md5=md5(b"x"), **retained("COMPLIANCE"))
                 report, workers = Report(), Workers(1, lambda: S3Client(weak), lambda: S3Client(target))
                 Import(old, new, workers, record, report).run(["box"])
-                assert report.settings == ["box: retention of objects, which the source refuses to show"]
+                assert report.settings == [
+                    "box: the retention of objects cannot be copied, because the source denies access"
+                ]
 
         await in_thread(test)
 

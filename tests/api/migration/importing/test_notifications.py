@@ -12,7 +12,7 @@ def test_only_events_that_are_not_sent_here_are_left_out():
     document, lines = copyable(configuration(mixed, reads, "<EventBridgeConfiguration/>").encode())
     assert document.decode().endswith(f'">{rule(MINIO, name="", prefix="a&amp;")}</NotificationConfiguration>')
     assert lines == [
-        "notifications: the events s3:ObjectAccessed:*, which this cluster does not send",
-        "notifications: the delivery to EventBridge",
+        "notifications: this cluster does not send the events s3:ObjectAccessed:*",
+        "notifications: delivery to EventBridge is not supported",
     ]
     assert copyable(configuration(reads).encode())[0] == b""

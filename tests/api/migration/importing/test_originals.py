@@ -81,7 +81,7 @@ def test_an_older_version_gets_its_place_back_unless_a_newer_copy_is_locked(old,
     assert_equal(old, new, run())
     new.headers("DELETE", "/box/a", query=oldest)
     new.send("PUT", "/box/a", HOLD.format("ON").encode(), {"legal-hold": ""}).body()
-    assert "locked here" in run().failed.first["box/a"]
+    assert "protected by object lock in this cluster" in run().failed.first["box/a"]
     assert new.call("GET", "/box/a").body() == b"3"
 
 

@@ -9,5 +9,5 @@ def test_each_destination_is_named_once():
     rules = document(rule(), rule(priority=2)).replace(b"arn:aws:s3:::far", minio.encode())
     assert name_replication(rules) == (
         b"",
-        [f"replication to {minio}; set it up with `trilith target add` and `trilith replication add`"],
+        [f"replication to {minio} cannot be copied; set it up with `trilith target add` and `trilith replication add`"],
     )

@@ -60,7 +60,7 @@ def test_all_keys_bytes_metadata_tags_and_parts_are_equal(
     assert done.output.startswith(f"{len(KEYS) + 4} objects copied"), done.output
     assert list(content(new, "plain")) == list(content(old, "plain"))
     again = run(source, target, "plain")
-    assert again.output.startswith(f"0 objects copied (0 B), {len(KEYS) + 4} equal already"), again.output
+    assert again.output.startswith(f"0 objects copied (0 B), {len(KEYS) + 4} already identical"), again.output
 
 
 def versioned(client: S3Client) -> None:
@@ -85,7 +85,7 @@ def test_versions_and_delete_markers_keep_their_order_also_when_the_record_is_lo
     put(old, "history", "a", b"new")
     client_of_target = tuple(keys(new, "history"))
     shutil.rmtree(tmp_path / "trilith")
-    assert run(source, target, "history").output.startswith("1 object copied (3 B), 11 equal already")
+    assert run(source, target, "history").output.startswith("1 object copied (3 B), 11 already identical")
     assert list(content(new, "history")) == list(content(old, "history"))
     assert client_of_target[1:] == tuple(keys(new, "history"))[1:]
     set_versioning(old, "history", "Suspended")

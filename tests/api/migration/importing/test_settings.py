@@ -9,7 +9,9 @@ import pytest
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from api.migration.importing.settings import set_versioning, versioning
-from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401 - a fixture
+
+# A fixture.
+from tests.api.migration.importing.between_clusters import _environment, blocking, in_thread, read, run  # noqa: F401
 from tests.api.migration.importing.buckets import put
 
 
@@ -76,7 +78,7 @@ def test_settings_that_exist_here_stay_and_are_named(stores: Stores) -> None:
     set_all(stores.here, "theirs")
     assert set(stores.imported()) == {"versioning"}
     delete_all(stores.source)
-    assert "public one of this cluster stays" in stores.imported()["the policy"]
+    assert "public policy in this cluster is kept" in stores.imported()["the policy"]
     assert count(stores.here, "theirs") == 3
 
 

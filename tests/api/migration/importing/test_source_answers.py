@@ -266,7 +266,7 @@ def test_each_bucket_is_read_in_its_region_with_the_session_token(here, monkeypa
             found = imported(source, here, "moved", "stranger", exit_code=8)
     assert (bodies(here), bodies(here, "moved")) == ({"near": b"1"}, {"far": b"2"})
     assert list(found["errors"]) == ["stranger"]
-    assert "names the endpoint localhost" in found["errors"]["stranger"]
+    assert "refers to the endpoint localhost" in found["errors"]["stranger"]
 
 
 @pytest.mark.parametrize(("status", "code"), [(503, "SlowDown"), (429, "TooManyRequests")])
@@ -319,7 +319,7 @@ def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
             return 200, b"<ListBucketResult><Name>odd</Name></ListBucketResult>", {}
         return (200, xml.document("AccessControlPolicy", inner), {}) if "acl" in asked.query else None
 
-    named = ["odd: grants to single users in its access control list: FULL_CONTROL for bob"]
+    named = ["odd: ACL grants to individual users are not imported: FULL_CONTROL for bob"]
     with odd_source({"a": stored(b"1")}, instead=instead) as source:
         assert imported(source, here, "--plan")["buckets"][0]["not_supported"] == named
         assert imported(source, here)["not_copied"] == [*named, "access control lists of objects (1 object)"]

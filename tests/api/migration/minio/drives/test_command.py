@@ -136,10 +136,10 @@ def test_a_plan_needs_no_cluster(tmp_path, monkeypatch):
     done = CliRunner().invoke(main, ["import", "minio", "d1", "--plan"], env=VARIABLES)
     assert done.exit_code == 0, done.output
     assert "locked: 3 objects to copy" in done.output
-    assert "no running cluster is found, so" in done.output
+    assert "no running cluster was found, so" in done.output
     create(tmp_path / "stopped", Shape())
     done = CliRunner().invoke(main, ["import", "minio", "d1", "--plan"], env=VARIABLES | {"TRILITH_DIR": "stopped"})
-    assert "stopped does not run, so this is the plan for `trilith server`" in done.output
+    assert "stopped is not running, so this is the plan for `trilith server`" in done.output
 
 
 @pytest.mark.exhaustive

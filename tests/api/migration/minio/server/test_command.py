@@ -245,7 +245,7 @@ def test_only_empty_folders_of_the_user_become_buckets():
 
 
 def test_a_new_cluster_takes_copies_that_its_disks_can_keep():
-    assert "needs as many disks" in run("init d --copies 4", code=1)
+    assert "needs at least that many disks" in run("init d --copies 4", code=1)
     run("init d --copies 1")
     assert (config().copies, len(config().chunkd)) == (1, 3)
 
