@@ -12,12 +12,12 @@ def main() -> None:
     \b
     benchmarks        bench, minio, scaling, stalls, overload, listings, access-checks, encryption, compression,
                       notifications, copy, coding, edge, disks, repair-time, snapshots, large
-    simulation        whole: the real product; sim: metadata; chunks: data and steward;
+    simulation        whole: the entire product; sim: the metadata; chunks: the data and the steward;
                       mutants and unguarded test the simulators
-    fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;
-                      transfers: transactions and snapshots; ledger sums their runs
+    fault injection   run: all kinds of faults together; kill, pause, net, clock, fsync, disk-full: one kind each;
+                      transfers: transactions and snapshots; ledger: summarizes recorded runs
     crash recovery    crash-states
-    damaged input     fuzz requests, documents or frames
+    corrupt input     fuzz requests, documents or frames
 
     Commands that need a cluster create their own, and stop it at the end.
     """

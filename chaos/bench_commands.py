@@ -1,4 +1,4 @@
-"""Commands that run the benchmarks, each on a cluster of its own."""
+"""The benchmark commands of `trilith chaos`. Each command creates its own cluster."""
 
 import functools
 import os
@@ -58,14 +58,14 @@ from cluster.log import quiet
 from cluster.text import human_bytes
 
 DIMENSIONS = {"keys": "keys", "daemons": "chunk daemons", "apis": "API processes", "sizes": "object size"}
-"""Each with the heading of its steps."""
+"""The dimensions that `trilith chaos scaling` can vary, each with the heading of its table's first column."""
 
 _COUNT = click.IntRange(min=1)
 _SECONDS = click.FloatRange(min=0, min_open=True)
 
 
 class _Steps(click.ParamType[tuple[int, ...]]):
-    """Positive values with commas between them."""
+    """A click parameter type for a comma-separated list of positive integers or sizes."""
 
     name = "list"
 
@@ -77,7 +77,13 @@ class _Steps(click.ParamType[tuple[int, ...]]):
 
 
 def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int], default: str) -> Callable[[F], F]:
-    return click.option(f"--{name}", type=_Steps(item), default=default, show_default=True, help=f"Steps of `{name}`.")
+    return click.option(
+        f"--{name}",
+        type=_Steps(item),
+        default=default,
+        show_default=True,
+        help=f"Comma-separated values to measure for the dimension `{name}`.",
+    )
 
 
 _folder_option = click.option(
@@ -93,13 +99,13 @@ _results_option = click.option(
 
 @contextmanager
 def _temporary_folder(parent: Path | None) -> Iterator[Path]:
-    """A temporary folder in `parent`, or in the current folder."""
+    """Yield a temporary folder in `parent`, or in the current folder if `parent` is None."""
     with tempfile.TemporaryDirectory(dir=parent or Path.cwd(), prefix=".bench-") as name, unwrap_interrupt():
         yield Path(name)
 
 
 def _benchmark(measure: Callable[..., None]) -> Callable[..., None]:
-    """A decorator that adds the options `--folder` and `--json`. The function gets a temporary `folder`."""
+    """Decorate a benchmark command with the options `--folder` and `--json`, and pass it a temporary `folder`."""
 
     @_folder_option
     @_results_option
@@ -114,19 +120,24 @@ def _benchmark(measure: Callable[..., None]) -> Callable[..., None]:
 
 
 @click.command()
-@click.option("--seconds", default=8.0, show_default=True, help="Length of each scenario.")
+@click.option("--seconds", default=8.0, show_default=True, help="Duration of each scenario, in seconds.")
 @click.option(
     "--against",
     metavar="URL",
-    help="Compare with another S3 store, whose keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
+    help="Compare with the S3 store at this URL. Set its keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
 )
-@click.option("--hosts", "on_hosts", is_flag=True, help="Compare three hosts in network namespaces with one machine.")
+@click.option(
+    "--hosts",
+    "on_hosts",
+    is_flag=True,
+    help="Compare a cluster of three hosts (network namespaces) with a cluster on one machine.",
+)
 @_benchmark
 def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, json_file: Path | None) -> None:
     """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
     report: object
     if on_hosts and against is not None:
-        raise click.UsageError("Give either --hosts or --against.")
+        raise click.UsageError("--hosts and --against cannot be combined.")
     click.echo(python_text())
     if on_hosts:
         report = hosts.run(folder, seconds=seconds, say=click.echo)
@@ -140,8 +151,16 @@ def bench(seconds: float, against: str | None, on_hosts: bool, folder: Path, jso
 @click.command("minio")
 @click.argument("rows", nargs=-1, type=click.Choice(list(WORKLOADS)))
 @click.option("--table", "only", type=click.Choice(list(tables.TABLES)), help="Measure only this table.")
-@click.option("--rounds", type=_COUNT, default=tables.Table.rounds, show_default=True, help="Rounds of each row.")
-@click.option("--seconds", type=_SECONDS, default=tables.Table.seconds, show_default=True, help="Length of a round.")
+@click.option(
+    "--rounds", type=_COUNT, default=tables.Table.rounds, show_default=True, help="Number of rounds for each table row."
+)
+@click.option(
+    "--seconds",
+    type=_SECONDS,
+    default=tables.Table.seconds,
+    show_default=True,
+    help="Duration of each round, in seconds.",
+)
 @click.option("--perf", is_flag=True, help="Also profile Trilith with `perf`, and group its CPU time by cause.")
 @interrupted_once()
 @_benchmark
@@ -154,18 +173,22 @@ def compare_with_minio(
     folder: Path,
     json_file: Path | None,
 ) -> None:
-    """Compare Trilith with MinIO: on one folder, on four, on three hosts with HTTPS, and on one machine. The table
-    `others` compares it with SeaweedFS and Garage.
+    """Compare Trilith's performance with MinIO's.
 
-    Prints Markdown tables with the chosen rows (default: all). It needs the programs `minio`, `weed`, `garage` and
-    `go`, which `make bench` installs. The hosts are network namespaces, which need root.
+    The setups are one folder, four folders, three hosts with HTTPS, and a cluster on one machine. The table `others`
+    compares Trilith with SeaweedFS and Garage instead.
+
+    Prints Markdown tables with the selected ROWS (default: all). Needs the programs `minio`, `weed`, `garage` and `go`,
+    which `make bench` installs. The three hosts are network namespaces, which need root.
     """
     if only and (missing := set(rows) - set(tables.TABLES[only].workloads)):
-        raise click.UsageError(
-            f"The table {only} lacks the row {missing.pop()}; the table of three hosts has all rows."
-        )
+        raise click.UsageError(f"The table {only} has no row {missing.pop()}; use --table hosts, which has all rows.")
     if only in (None, "hosts") and os.geteuid() != 0:
-        raise Refused("NoNamespaces", "three hosts are network namespaces, which need root; --table server does not")
+        raise Refused(
+            "NoNamespaces",
+            "the benchmark on three hosts uses network namespaces, which need root; run it as root, "
+            "or use --table server",
+        )
     version = output_of("minio", "--version").splitlines()[0]
     client, profiler = build_client(folder.resolve()), Profiler(folder) if perf else None
     others = other_stores.versions() if only in (None, "others") else []
@@ -188,7 +211,7 @@ def _print_minio_table(folder: Path, table: tables.Table, client: Path, profiler
         figures = *rates, ours.cpu_ms, *(other.cpu_ms for other in row.others), *ours.cpu_ms_by_role.values()
         _print_row(row.workload, row.clients, *(f"{one:,.{(one < 100) + (one < 10)}f}" for one in figures))
 
-    click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms for one operation.\n")
+    click.echo(f"\n{table.title}, {table.rounds} × {table.seconds:g} s. CPU times are in ms per operation.\n")
     rates = [one for name in table.others for one in (f"{name} per s", "ratio")]
     times = [f"{name} CPU" for name in ("Trilith", *table.others)]
     _print_head("workload", "clients", "Trilith per s", *rates, *times, *ROLES)
@@ -203,18 +226,20 @@ def _print_minio_table(folder: Path, table: tables.Table, client: Path, profiler
 
 @click.command()
 @click.argument("dimensions", nargs=-1, type=click.Choice(list(DIMENSIONS)))
-@click.option("--seconds", type=_SECONDS, default=8.0, show_default=True, help="Length of each workload.")
+@click.option("--seconds", type=_SECONDS, default=8.0, show_default=True, help="Duration of each workload, in seconds.")
 @_steps_option("keys", click.INT, "1000,10000,100000,1000000,10000000")
 @_steps_option("daemons", click.INT, "3,6,12")
 @_steps_option("apis", click.INT, "1,2,4")
 @_steps_option("sizes", Size(), "1K,64K,1M,64M,1G,5G,50G")
-@click.option("--object-mib", type=_COUNT, default=8, show_default=True, help="Size of the objects of `daemons`.")
+@click.option(
+    "--object-mib", type=_COUNT, default=8, show_default=True, help="Object size in MiB for the dimension `daemons`."
+)
 @click.option(
     "--multipart-above-mib",
     type=click.IntRange(Limits().part_bytes_min // MIB, Limits().put_bytes_max // MIB),
     default=Limits().put_bytes_max // MIB,
     show_default=True,
-    help="Larger objects of `sizes` are written in parts.",
+    help="In the dimension `sizes`, use multipart uploads for objects larger than this many MiB.",
 )
 @_benchmark
 def scaling(
@@ -231,8 +256,9 @@ def scaling(
 ) -> None:
     """Measure how throughput, CPU time and memory change with the scale.
 
-    Prints a Markdown table for each dimension (default: all). CPU time and private memory are those of all servers
-    together. A size is stored with one copy if three do not fit on the disk, and skipped if that does not fit either.
+    Prints a Markdown table for each dimension (default: all). CPU time and private memory are totals over all server
+    processes. If three copies of an object size do not fit on the disk, the benchmark stores one copy. If one copy does
+    not fit either, it skips that size.
     """
     report: dict[str, list[Row]] = {}
 
@@ -272,14 +298,26 @@ def _scaling_cells(row: Row) -> Sequence[object]:
 
 
 @click.command("disks")
-@click.option("--disks", type=_Steps(click.IntRange(min=3)), default="3,30,300", show_default=True, help="Steps.")
-@click.option("--objects", type=_COUNT, default=3000, show_default=True, help="Objects, of one chunk each.")
+@click.option(
+    "--disks",
+    type=_Steps(click.IntRange(min=3)),
+    default="3,30,300",
+    show_default=True,
+    help="Comma-separated numbers of disks to measure.",
+)
+@click.option(
+    "--objects",
+    type=_COUNT,
+    default=3000,
+    show_default=True,
+    help="Number of objects to store. Each object has one chunk.",
+)
 @_results_option
 @reporting_errors()
 def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) -> None:
-    """Measure what requests and the steward cost with many disks, which are simulated."""
+    """Measure the cost of requests and background work in a cluster with many simulated disks."""
     report = [many_disks.run(count, objects) for count in disks]
-    _print_head("work", "per", "disks", "CPU ms", "calls to daemons", "bytes from the metadata")
+    _print_head("work", "per", "disks", "CPU ms", "calls to daemons", "metadata bytes read")
     for costs in zip(*report, strict=True):
         for cost in costs:
             figures = f"{cost.cpu_ms:.3f}", f"{cost.calls:,.2f}", f"{cost.metadata_bytes:,.0f}"
@@ -288,17 +326,29 @@ def measure_disks(disks: tuple[int, ...], objects: int, json_file: Path | None) 
 
 
 @click.command("repair-time")
-@click.option("--disks", type=_Steps(click.IntRange(min=9)), default="12,72,300", show_default=True, help="Steps.")
 @click.option(
-    "--files", type=_Steps(click.IntRange(min=100)), default="20000", show_default=True, help="Steps of files per disk."
+    "--disks",
+    type=_Steps(click.IntRange(min=9)),
+    default="12,72,300",
+    show_default=True,
+    help="Comma-separated numbers of disks to measure.",
 )
-@click.option("--coded", is_flag=True, help="Store large objects as 4+2, and not as three replicas.")
+@click.option(
+    "--files",
+    type=_Steps(click.IntRange(min=100)),
+    default="20000",
+    show_default=True,
+    help="Comma-separated numbers of files per disk to measure.",
+)
+@click.option("--coded", is_flag=True, help="Store large objects with 4+2 erasure coding instead of three replicas.")
 @_results_option
 @reporting_errors()
 def measure_repair_time(disks: tuple[int, ...], files: tuple[int, ...], coded: bool, json_file: Path | None) -> None:
-    """Measure the repair of a lost spinning disk under the load of clients, in simulated time."""
+    """Measure in simulated time how long the repair of a lost hard disk takes under client load."""
     report = []
-    _print_head("disks", "files", "first copy s", "files per s", "hours for 14 TB", "GET p99 ms", "PUT p99 ms", "busy")
+    _print_head(
+        "disks", "files", "first copy after (s)", "files per s", "hours for 14 TB", "GET p99 ms", "PUT p99 ms", "busy"
+    )
     for count in disks:
         for size in files:
             report.append(found := repair_time.run(count, size, coded=coded))
@@ -311,10 +361,30 @@ def measure_repair_time(disks: tuple[int, ...], files: tuple[int, ...], coded: b
 
 @click.command("stalls")
 @click.argument("scenarios", nargs=-1, type=click.Choice(list(stalls.SCENARIOS)))
-@click.option("--seconds", type=_SECONDS, default=10.0, show_default=True, help="Length of `idle`.")
-@click.option("--objects", type=_COUNT, default=5000, show_default=True, help="Deleted objects of `garbage`.")
-@click.option("--database-mib", type=_COUNT, default=300, show_default=True, help="Database of `snapshot`.")
-@click.option("--repair-mib", type=_COUNT, default=1024, show_default=True, help="What `repair` copies.")
+@click.option(
+    "--seconds", type=_SECONDS, default=10.0, show_default=True, help="Duration of the scenario `idle`, in seconds."
+)
+@click.option(
+    "--objects",
+    type=_COUNT,
+    default=5000,
+    show_default=True,
+    help="Number of objects that the scenario `garbage` deletes.",
+)
+@click.option(
+    "--database-mib",
+    type=_COUNT,
+    default=300,
+    show_default=True,
+    help="Database size in MiB for the scenario `snapshot`.",
+)
+@click.option(
+    "--repair-mib",
+    type=_COUNT,
+    default=1024,
+    show_default=True,
+    help="Amount of data in MiB that the scenario `repair` copies.",
+)
 @_benchmark
 def measure_stalls(
     scenarios: tuple[str, ...],
@@ -327,9 +397,9 @@ def measure_stalls(
 ) -> None:
     """Measure the latency of small requests during background work.
 
-    16 clients alternate PUT and GET of 4 KiB in each scenario (default: all), from the start of its work to the end.
-    The longest gap is the longest time in which no request ended; the disk's stall is the slowest sync of a plain
-    writer meanwhile. Fails unless all the work is done in that period.
+    In each scenario (default: all), 16 clients alternate PUTs and GETs of 4 KiB for as long as the background work
+    runs. The "longest gap" is the longest time in which no request completed. The "disk stall" is the slowest sync of a
+    separate test file during the scenario. Fails if the measured period does not cover all of the background work.
     """
     report: list[stalls.Stall] = []
 
@@ -342,20 +412,23 @@ def measure_stalls(
         _save(report, json_file)
 
     latencies = ("p50 ms", "p99 ms", "p99/p50", "PUT p99 ms", "GET p99 ms", "slowest ms", "longest gap ms")
-    _print_head("scenario", "requests/s", *latencies, "disk's stall ms", "seconds", "work")
+    _print_head("scenario", "requests/s", *latencies, "disk stall ms", "seconds", "work")
     sizes = stalls.Sizes(seconds, objects, database_mib * MIB, repair_mib * MIB)
     trio.run(stalls.run, folder, scenarios or list(stalls.SCENARIOS), sizes, done)
 
 
 @click.command("upkeep")
 @click.argument("phases", nargs=-1, type=click.Choice(upkeep.PHASES))
-@click.option("--objects", type=click.IntRange(min=100), default=10_000, show_default=True, help="Objects to store.")
+@click.option(
+    "--objects", type=click.IntRange(min=100), default=10_000, show_default=True, help="Number of objects to store."
+)
 @_benchmark
 def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_file: Path | None) -> None:
-    """Measure what small objects cost on the disks, and how fast they are repaired and freed.
+    """Measure the disk usage of small objects, and how fast they are repaired and freed.
 
-    16 clients store objects of 5 to 200 KiB. The phases follow (default: all): `repair` replaces a disk by an empty
-    one, `free` deletes nine of ten objects, and `syncs` counts the syncs of the chunk daemons, which needs strace.
+    16 clients store objects of 5 to 200 KiB. Then the selected PHASES run (default: all): `repair` replaces a disk with
+    an empty disk, `free` deletes 90 % of the objects, and `syncs` counts the syncs of the chunk daemons, which needs
+    strace.
     """
     phases = phases or upkeep.PHASES
     if "syncs" in phases and shutil.which("strace") is None:
@@ -366,25 +439,29 @@ def measure_upkeep(phases: tuple[str, ...], objects: int, folder: Path, json_fil
 
 
 @click.command("overwrites")
-@click.option("--seconds", type=_SECONDS, default=1200.0, show_default=True, help="Length of the run.")
+@click.option("--seconds", type=_SECONDS, default=1200.0, show_default=True, help="Duration of the run, in seconds.")
 @_benchmark
 def measure_overwrites(seconds: float, folder: Path, json_file: Path | None) -> None:
-    """Measure whether disk use, database and memory level off while objects are overwritten.
+    """Measure whether disk usage, database size and memory level off while objects are overwritten.
 
-    16 clients overwrite 2,000 objects of 5 to 200 KiB, and garbage is kept for ten seconds. Exits with 1 if a size
-    still grows in the last third of the run. Logs and caches need some minutes to reach their limits.
+    16 clients overwrite 2,000 objects of 5 to 200 KiB, and garbage is kept for ten seconds. Exits with 1 if one of
+    these sizes still grows in the last third of the run. Logs and caches need several minutes to reach their limits.
     """
     report = trio.run(overwrites.run, folder, seconds, say)
     print_json(report)
     _save(report, json_file)
     if report.growing:
-        raise click.ClickException(f"still growing: {', '.join(report.growing)}")
+        raise click.ClickException(f"these sizes were still growing at the end of the run: {', '.join(report.growing)}")
 
 
 def _measure_setting(subject: bucket_settings.Subject, text: str) -> click.Command:
     @click.command(subject.setting, help=text)
-    @click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Turns of each bucket in each workload.")
-    @click.option("--seconds", type=_SECONDS, default=1.0, show_default=True, help="Length of a turn.")
+    @click.option(
+        "--rounds", type=_COUNT, default=5, show_default=True, help="Number of rounds for each bucket and workload."
+    )
+    @click.option(
+        "--seconds", type=_SECONDS, default=1.0, show_default=True, help="Duration of each round, in seconds."
+    )
     @_benchmark
     def measure(rounds: int, seconds: float, folder: Path, json_file: Path | None) -> None:
         report: list[bucket_settings.Cost] = []
@@ -394,22 +471,24 @@ def _measure_setting(subject: bucket_settings.Subject, text: str) -> click.Comma
             _print_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
             _save(report, json_file)
 
-        _print_head("workload", subject.setting, "requests/s", "of plain", "server CPU ms")
+        _print_head("workload", subject.setting, "requests/s", "rate vs. plain bucket", "server CPU ms")
         trio.run(functools.partial(bucket_settings.run, folder, subject, rounds=rounds, seconds=seconds, done=done))
 
     return measure
 
 
 @click.command("coding")
-@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Size of the objects.")
-@click.option("--rounds", type=_COUNT, default=3, show_default=True, help="Turns of each bucket in each workload.")
-@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Length of a turn.")
-@click.option("--hosts", "on_hosts", is_flag=True, help="On three hosts in network namespaces, with two disks each.")
+@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Object size in MiB.")
+@click.option(
+    "--rounds", type=_COUNT, default=3, show_default=True, help="Number of rounds for each bucket and workload."
+)
+@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds.")
+@click.option("--hosts", "on_hosts", is_flag=True, help="Run on three hosts (network namespaces) with two disks each.")
 @_benchmark
 def measure_coding(
     object_mib: int, rounds: int, seconds: float, on_hosts: bool, folder: Path, json_file: Path | None
 ) -> None:
-    """Measure PUT, GET and degraded GET with the coding 4+2 against three replicas."""
+    """Compare 4+2 erasure coding with three replicas, for PUT, GET and degraded GET."""
     report: list[coding.Cost] = []
 
     def done(cost: coding.Cost) -> None:
@@ -417,24 +496,30 @@ def measure_coding(
         _print_row(cost.workload, cost.scheme, f"{cost.mb_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.0f}")
         _save(report, json_file)
 
-    _print_head("workload", "scheme", "MB/s", "of 3 copies", "server CPU ms")
+    _print_head("workload", "scheme", "MB/s", "rate vs. 3 copies", "server CPU ms")
     coding.run(folder, on_hosts=on_hosts, size=object_mib * MIB, rounds=rounds, seconds=seconds, done=done)
 
 
 @click.command("distance")
-@click.option("--object-mib", type=_COUNT, default=256, show_default=True, help="Size of the object.")
-@click.option("--round-trip-ms", type=_COUNT, default=20, show_default=True, help="Delay between the hosts.")
-@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Downloads.")
+@click.option("--object-mib", type=_COUNT, default=256, show_default=True, help="Object size in MiB.")
+@click.option(
+    "--round-trip-ms",
+    type=_COUNT,
+    default=20,
+    show_default=True,
+    help="Round-trip time between the hosts, in milliseconds.",
+)
+@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Number of downloads.")
 @click.option(
     "--checkout",
     type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
-    help="Run the servers from this checkout of another release.",
+    help="Run the servers from this source checkout, for example of another release.",
 )
 @_benchmark
 def measure_distance(
     object_mib: int, round_trip_ms: int, rounds: int, checkout: Path | None, folder: Path, json_file: Path | None
 ) -> None:
-    """Measure one coded download on three hosts that are far apart.
+    """Measure the download of an erasure-coded object from three hosts with high network latency.
 
     Needs root, iproute2 and /dev/net/tun.
     """
@@ -447,32 +532,41 @@ def measure_distance(
 
 
 @click.command("edge")
-@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Size of the objects.")
-@click.option("--link-mbit", type=_COUNT, default=100, show_default=True, help="Speed of the link to the origin.")
-@click.option("--clients", type=_COUNT, default=100, show_default=True, help="Clients that miss at once.")
-@click.option("--rounds", type=_COUNT, default=41, show_default=True, help="Downloads from each cache.")
+@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Object size in MiB.")
+@click.option(
+    "--link-mbit", type=_COUNT, default=100, show_default=True, help="Bandwidth of the link to the origin, in Mbit/s."
+)
+@click.option(
+    "--clients",
+    type=_COUNT,
+    default=100,
+    show_default=True,
+    help="Number of clients that concurrently request the same uncached object.",
+)
+@click.option("--rounds", type=_COUNT, default=41, show_default=True, help="Number of downloads from each cache.")
 @_benchmark
 def measure_edge(
     object_mib: int, link_mbit: int, clients: int, rounds: int, folder: Path, json_file: Path | None
 ) -> None:
-    """Measure an edge behind a slow link against its origin and nginx's cache, and its eviction against LRU.
+    """Measure an edge cache that has a slow link to its origin.
 
-    Needs root, iproute2 and nginx.
+    Compares the edge's download rate with the origin and with nginx's cache, and its eviction policy with LRU. Needs
+    root, iproute2 and nginx.
     """
     speed = edge.run(folder, object_mib * MIB, link_mbit, clients, rounds)
-    _print_head("download", "MB/s", "times the origin", "of nginx")
+    _print_head("download", "MB/s", "speedup over origin", "rate vs. nginx")
     for source, rate in speed.mb_s.items():
         ratios = f"{rate / speed.mb_s[edge.ORIGIN]:.1f}", f"{rate / speed.mb_s[edge.NGINX]:.0%}"
         _print_row(source, f"{rate:,.1f}", *ratios)
-    click.echo(f"\n{clients} clients that miss at once: {speed.crowd_s:.1f} s, ", nl=False)
-    click.echo(f"and the link carries {speed.crowd_transfers:.2f} times the object\n")
+    click.echo(f"\n{clients} concurrent downloads of an uncached object took {speed.crowd_s:.1f} s, ", nl=False)
+    click.echo(f"and the link to the origin carried {speed.crowd_transfers:.2f} times the object's size\n")
     rates = edge_eviction.hit_rates()
-    _print_head("eviction", "hits", "right after a scan", "during a scan")
+    _print_head("eviction", "hits", "hits after a scan", "hits during a scan")
     for one in rates:
         _print_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
     memory = {size: trio.run(edge_eviction.index_bytes_per_gib, folder / "none", size) for size in (8 * MIB, MIB, 8192)}
     click.echo()
-    _print_head("chunks of", "index per GiB")
+    _print_head("chunk size", "index memory per GiB")
     for size, used in memory.items():
         _print_row(human_bytes(size), human_bytes(used))
     _save({"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}, json_file)
@@ -488,11 +582,23 @@ def _print_row(*cells: object) -> None:
 
 
 @click.command("notifications")
-@click.option("--backlog", type=click.IntRange(min=100), default=40_000, show_default=True, help="Events that wait.")
-@click.option("--rounds", type=_COUNT, default=100, show_default=True, help="Single events; ten times as many PUTs.")
+@click.option(
+    "--backlog",
+    type=click.IntRange(min=100),
+    default=40_000,
+    show_default=True,
+    help="Number of undelivered events in the backlog.",
+)
+@click.option(
+    "--rounds",
+    type=_COUNT,
+    default=100,
+    show_default=True,
+    help="Number of single events whose delay is measured. The cost of PUTs is measured with ten times as many PUTs.",
+)
 @_benchmark
 def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Path | None) -> None:
-    """Measure the delay, the rate and the cost of events to a webhook."""
+    """Measure the delay, throughput and cost of event notifications to a webhook."""
     report = trio.run(functools.partial(notifications.run, folder, backlog=backlog, rounds=rounds, say=say))
     print_json(report)
     _save(report, json_file)
@@ -503,13 +609,15 @@ def measure_notifications(backlog: int, rounds: int, folder: Path, json_file: Pa
     "--disks",
     required=True,
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="A folder on another drive, for the disks.",
+    help="A folder on a second drive, in which to create the cluster's disks.",
 )
-@click.option("--objects", type=_COUNT, default=10_000, show_default=True, help="PUTs in each round.")
-@click.option("--rounds", type=_COUNT, default=10, show_default=True, help="Rounds with and without mirrors.")
+@click.option("--objects", type=_COUNT, default=10_000, show_default=True, help="Number of PUTs in each round.")
+@click.option(
+    "--rounds", type=_COUNT, default=10, show_default=True, help="Number of rounds, with and without mirrors."
+)
 @_benchmark
 def measure_mirrors(disks: Path, objects: int, rounds: int, folder: Path, json_file: Path | None) -> None:
-    """Measure what the mirrors of the metadata cost small PUTs."""
+    """Measure how much metadata mirrors slow down small PUTs."""
     with _temporary_folder(disks) as other:
         report = trio.run(functools.partial(mirrors.run, folder, other, puts=objects, rounds=rounds, say=say))
     print_json(report)
@@ -517,13 +625,14 @@ def measure_mirrors(disks: Path, objects: int, rounds: int, folder: Path, json_f
 
 
 @click.command("snapshots")
-@click.option("--objects", type=_COUNT, default=100_000, show_default=True, help="Objects in the bucket.")
-@click.option("--object-kib", type=click.IntRange(1, 1024), default=5, show_default=True, help="Size of each.")
+@click.option("--objects", type=_COUNT, default=100_000, show_default=True, help="Number of objects in the bucket.")
+@click.option("--object-kib", type=click.IntRange(1, 1024), default=5, show_default=True, help="Object size in KiB.")
 @_benchmark
 def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Path | None) -> None:
-    """Measure a snapshot, its restore and its removal, and what snapshots cost writes and listings.
+    """Measure creating, restoring and deleting a bucket snapshot, and its overhead for writes and listings.
 
-    Needs rclone. Exits with 1 if an object differs, if space is not freed, or if `trilith check` finds a fault.
+    Needs rclone. Exits with 1 if a restored object differs, if space is not freed, or if `trilith check` finds a
+    problem.
     """
     if shutil.which("rclone") is None:
         raise click.ClickException("rclone is not installed")
@@ -534,16 +643,16 @@ def measure_snapshots(objects: int, object_kib: int, folder: Path, json_file: Pa
 
 
 @click.command("overload")
-@click.option("--seconds", default=8.0, show_default=True, help="Length of each scenario.")
+@click.option("--seconds", default=8.0, show_default=True, help="Duration of each scenario, in seconds.")
 def measure_overload(seconds: float) -> None:
-    """Compare the usual number of clients with ten times as many."""
+    """Compare performance under the usual number of clients and under ten times as many."""
     with _temporary_folder(None) as folder:
         trio.run(functools.partial(overload.run, folder, seconds=seconds, say=click.echo))
 
 
 def _source_tree(_context: click.Context, _option: click.Parameter, folder: Path | None) -> Path | None:
     if folder is not None and not (folder / "trilith.py").is_file():
-        raise click.UsageError(f"{folder} is no source tree of Trilith")
+        raise click.UsageError(f"{folder} is not a source tree of Trilith")
     return folder
 
 
@@ -558,14 +667,26 @@ _release_option = click.option(
 @click.command("fairness")
 @_release_option
 @click.option(
-    "--busy", type=click.Choice(fairness.LOADS), multiple=True, help="What the busy user does (default: all)."
+    "--busy",
+    type=click.Choice(fairness.LOADS),
+    multiple=True,
+    help="The workload of the busy user; repeatable (default: all).",
 )
-@click.option("--connections", type=_COUNT, default=1000, show_default=True, help="Connections of the busy user.")
-@click.option("--seconds", type=_SECONDS, default=10.0, show_default=True, help="Length of each scenario.")
+@click.option(
+    "--connections",
+    type=_COUNT,
+    default=1000,
+    show_default=True,
+    help="Number of connections that the busy user opens.",
+)
+@click.option(
+    "--seconds", type=_SECONDS, default=10.0, show_default=True, help="Duration of each scenario, in seconds."
+)
 def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: int, seconds: float) -> None:
-    """Measure one user's single client beside a busy user.
+    """Measure the latency of a single client while another user overloads the server.
 
-    Exits with 1 if that client is refused, or if its p99 is over a fifth of its p99 on the other release.
+    Exits with 1 if a request of the single client is refused, or if its p99 latency is more than a fifth of its p99
+    latency on the release given with --release.
     """
     with _temporary_folder(None) as folder:
         is_fair = trio.run(fairness.run, folder, release, busy or fairness.LOADS, connections, seconds, click.echo)
@@ -574,10 +695,13 @@ def measure_fairness(release: Path | None, busy: tuple[str, ...], connections: i
 
 @click.command("leader")
 @_release_option
-@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Length of each round.")
+@click.option("--seconds", type=_SECONDS, default=2.0, show_default=True, help="Duration of each round, in seconds.")
 @reporting_errors()
 def measure_leader(release: Path | None, seconds: float) -> None:
-    """Measure what a PUT and a listing cost the leader, and a range of a large object. Needs root."""
+    """Measure the leader's CPU time per PUT and per listing, and the cost of range reads.
+
+    The range reads compare a large multipart object with a small object. Needs root.
+    """
     quiet()
     with _temporary_folder(None) as folder:
         leader.run(folder, release, seconds, click.echo)
@@ -586,19 +710,24 @@ def measure_leader(release: Path | None, seconds: float) -> None:
 @click.command("saturation")
 @click.argument("workloads", nargs=-1, type=click.Choice(saturation.WORKLOADS))
 @_release_option
-@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Rounds of each workload.")
-@click.option("--commands", type=_COUNT, default=8000, show_default=True, help="Commands in a round.")
+@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Number of rounds for each workload.")
+@click.option(
+    "--commands", type=_COUNT, default=8000, show_default=True, help="Number of metadata commands in each round."
+)
 @_benchmark
 def measure_saturation(
     workloads: tuple[str, ...], release: Path | None, rounds: int, commands: int, folder: Path, json_file: Path | None
 ) -> None:
-    """Measure the CPU time of three members for a command, with 256 commands in flight.
+    """Measure the CPU time per metadata command on three members, with 256 commands in flight.
 
-    Each workload (default: all) runs on the path for a cached database and on the path for a cold database.
+    Each workload (default: all) runs twice: on the code path for a cached (warm) database, and on the code path for an
+    uncached (cold) database.
     """
     costs = saturation.run(folder, release, workloads or saturation.WORKLOADS, rounds, commands)
     by_case = {(cost.workload, cost.is_release, cost.is_cold): cost for cost in costs}
-    _print_head("workload", "program", "path", "leader µs", "follower µs", "leader to release", "leader to warm")
+    _print_head(
+        "workload", "version", "code path", "leader µs", "follower µs", "leader CPU vs. release", "leader CPU vs. warm"
+    )
     for (workload, is_release, is_cold), cost in by_case.items():
         bases = by_case.get((workload, True, is_cold)), by_case[workload, is_release, False]
         ratios = ("-" if base is None or base is cost else f"{cost.ratio_to(base):.2f}" for base in bases)
@@ -608,9 +737,9 @@ def measure_saturation(
 
 
 @click.command("listings")
-@click.option("--few", default=10_000, show_default=True, help="Keys in the small bucket.")
-@click.option("--many", default=1_000_000, show_default=True, help="Keys in the large bucket.")
-@click.option("--rounds", default=50, show_default=True, help="Requests for each page.")
+@click.option("--few", default=10_000, show_default=True, help="Number of keys in the small bucket.")
+@click.option("--many", default=1_000_000, show_default=True, help="Number of keys in the large bucket.")
+@click.option("--rounds", default=50, show_default=True, help="Number of requests for each kind of listing page.")
 def measure_listings(few: int, many: int, rounds: int) -> None:
     """Compare the latency of listing pages in a large and a small bucket."""
     with _temporary_folder(None) as folder:
@@ -619,8 +748,14 @@ def measure_listings(few: int, many: int, rounds: int) -> None:
 
 
 @click.command("access-checks")
-@click.option("--rounds", type=click.IntRange(min=1), default=14, show_default=True, help="Rounds of each caller.")
-@click.option("--seconds", default=1.0, show_default=True, help="Length of a round.")
+@click.option(
+    "--rounds",
+    type=click.IntRange(min=1),
+    default=14,
+    show_default=True,
+    help="Number of rounds for each of the two users.",
+)
+@click.option("--seconds", default=1.0, show_default=True, help="Duration of each round, in seconds.")
 def measure_access_checks(rounds: int, seconds: float) -> None:
     """Compare small GETs by root and by a user with a policy of 20 statements."""
     quiet()
@@ -630,13 +765,20 @@ def measure_access_checks(rounds: int, seconds: float) -> None:
 
 
 @click.command()
-@click.option("--mib", default=2048, show_default=True, help="Size of the database.")
-@click.option("--tail-mib", default=64, show_default=True, help="Size of the log that is not applied yet.")
-@click.option("--seconds", default=15.0, show_default=True, help="Length of each measurement of commits.")
+@click.option("--mib", default=2048, show_default=True, help="Size of the metadata database, in MiB.")
+@click.option(
+    "--tail-mib",
+    default=64,
+    show_default=True,
+    help="Size in MiB of the Raft log entries that the members must apply when they start.",
+)
+@click.option(
+    "--seconds", default=15.0, show_default=True, help="Duration of each measurement of commit latency, in seconds."
+)
 @_folder_option
 @_results_option
 def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
-    """Measure starts with a large database, and commits during a snapshot."""
+    """Measure member start times with a large database, and commit latency during a Raft snapshot."""
     measure = functools.partial(large_database.run, size=mib << 20, tail=tail_mib << 20, seconds=seconds, say=say)
     with _temporary_folder(folder) as temporary:
         report = trio.run(measure, temporary / "c")
@@ -645,10 +787,17 @@ def copy(mib: int, tail_mib: int, seconds: float, folder: Path | None, json_file
 
 
 @click.command("replacement")
-@click.option("--mib", default=2048, show_default=True, help="Size of the database.")
-@click.option("--object-bytes", default=4096, show_default=True, help="Content of each object in the database.")
+@click.option("--mib", default=2048, show_default=True, help="Size of the metadata database, in MiB.")
 @click.option(
-    "--release", type=click.Path(exists=True, resolve_path=True, path_type=Path), help="Source to compare with."
+    "--object-bytes",
+    default=4096,
+    show_default=True,
+    help="Size in bytes of each object. The objects are stored inside the metadata database.",
+)
+@click.option(
+    "--release",
+    type=click.Path(exists=True, resolve_path=True, path_type=Path),
+    help="The source tree of another release to compare with.",
 )
 @_folder_option
 def measure_replacement(mib: int, object_bytes: int, release: Path | None, folder: Path | None) -> None:
@@ -668,15 +817,15 @@ def measure_replacement(mib: int, object_bytes: int, release: Path | None, folde
     type=_Steps(click.IntRange(min=1000)),
     default="1000000,10000000",
     show_default=True,
-    help="Objects of each cluster.",
+    help="Comma-separated object counts. One cluster is built for each count.",
 )
 @reporting_errors()
 def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]) -> None:
-    """Build large clusters in FOLDER, and measure their upkeep (default: all STEPS) beside 5 PUTs a second.
+    """Build large clusters in FOLDER, and measure maintenance tasks on them.
 
-    Each object has one chunk, and needs about 4.5 kB on the drive. Each of the three members may use a quarter of its
-    database's size as memory, which needs root. The same command continues an interrupted run. The clusters stay in
-    FOLDER.
+    The STEPS (default: all) run while clients send 5 PUTs a second. Each object has one chunk, and needs about 4.5 kB
+    on the drive. The memory of each of the three members is limited to a quarter of its database size, which needs
+    root. Run the same command again to resume an interrupted run. The clusters are kept in FOLDER.
     """
     quiet()
     folder.mkdir(parents=True, exist_ok=True)
@@ -692,13 +841,15 @@ def measure_large(folder: Path, steps: tuple[str, ...], objects: tuple[int, ...]
     for one in found:
         sizes = f"a database of {human_bytes(one.database_bytes)}, and {human_bytes(one.memory_bytes)} of memory"
         click.echo(f"\n{one.objects:,} objects, {sizes} for each member:\n")
-        _print_head("step", "seconds", "µs for an object", "CPU µs", "PUTs", "failed", "growth", "written")
+        _print_head("step", "seconds", "µs per object", "CPU µs", "PUTs", "failed", "growth", "written")
         for name, cost in one.costs.items():
             times = (f"{1e6 * seconds / cost.objects:,.1f}" for seconds in (cost.seconds, cost.cpu_s))
             puts = cost.puts + (cost.objects if name == "write" else 0)
             sizes_for_put = (human_bytes(size // max(1, puts)) for size in (cost.grown_bytes, cost.written_bytes))
             _print_row(name, f"{cost.seconds:,.0f}", *times, f"{puts:,}", cost.failed_puts, *sizes_for_put)
-    click.echo("\nThe growth of the database and the bytes that a member has written are for one PUT.")
+    click.echo(
+        "\nThe column `growth` is the database growth per PUT, and `written` is the bytes that a member wrote per PUT."
+    )
 
 
 def _save(report: object, file: Path | None) -> None:
@@ -718,8 +869,10 @@ COMMANDS: tuple[click.Command, ...] = (
     measure_coding,
     measure_distance,
     measure_edge,
-    _measure_setting(bucket_settings.ENCRYPTION, "Measure encrypted PUT and GET against plain ones."),
-    _measure_setting(bucket_settings.COMPRESSION, "Measure what a compressing bucket costs for random bytes."),
+    _measure_setting(bucket_settings.ENCRYPTION, "Compare PUT and GET with and without server-side encryption."),
+    _measure_setting(
+        bucket_settings.COMPRESSION, "Measure the overhead of bucket compression for incompressible data."
+    ),
     measure_notifications,
     measure_mirrors,
     measure_snapshots,

@@ -1,6 +1,9 @@
-"""Commands that inject faults into a real cluster. Each creates a cluster, checks what its clients observed, and can
-append the run to a ledger. After a violation the command exits with 1 and keeps the cluster's folder.
-`crash-states` differs: it replays the file states of one member."""
+"""The commands of `trilith chaos` that inject faults into a real cluster.
+
+Each command creates a cluster, checks what its clients observed, and can append the result to a ledger file. After a
+violation, the command exits with 1 and keeps the cluster's folder. The exception is `crash-states`, which starts one
+member on the file states that a crash could leave.
+"""
 
 import functools
 import secrets
@@ -29,34 +32,40 @@ from cluster.log import quiet
 DEFAULT_FAULTS = 20
 
 type Inject = Callable[..., Awaitable[Run]]
-"""Injects faults: called with the cluster's folder, the target, and keywords `seed`, `clients`, `say` and options."""
+"""A function that injects faults and returns the result of the run. Its arguments are the cluster's folder, the target,
+and the keywords `seed`, `clients`, `say` and the command's own options."""
 
 
 def _common_options[F: Callable[..., object]](command: F) -> F:
-    """A decorator that adds the options of all commands."""
+    """Decorate a fault injection command with the options `--ledger`, `--clients` and `--seed`."""
     for option in (
         click.option(
             "--ledger",
             "file",
             type=click.Path(path_type=Path, dir_okay=False),
-            help="Append the run to this file, as a line of JSON.",
+            help="Append the result of the run to this file, as one line of JSON.",
         ),
         click.option("--clients", default=16, show_default=True, help="Number of clients."),
-        click.option("--seed", type=int, help="Seed of workload and faults (default: random, and printed)."),
+        click.option(
+            "--seed",
+            type=int,
+            help="Random seed for the workload and the faults (default: a random seed, which is printed).",
+        ),
     ):
         command = option(command)
     return command
 
 
 def drawn_seed(seed: int | None) -> int:
-    """The seed, or a random one."""
+    """Print and return `seed`, or a random seed if it is None."""
     drawn = secrets.randbits(32) if seed is None else seed
     say(f"seed {drawn}")
     return drawn
 
 
 def _faults(name: str, targets: Sequence[str]) -> Callable[[Inject], click.Command]:
-    """A decorator that makes a command of a function."""
+    """Return a decorator that turns a fault injection function into the click command `name`, with a TARGET
+    argument."""
 
     def command(inject: Inject) -> click.Command:
         @click.command(name)
@@ -73,13 +82,23 @@ def _faults(name: str, targets: Sequence[str]) -> Callable[[Inject], click.Comma
 
 
 def _extent(many: str) -> Callable[[Inject], Inject]:
-    """A decorator that adds options for the length of a run, which the function gets as `extent`."""
+    """Return a decorator that adds the options that limit the length of a run: a number of faults, and `--minutes`.
+
+    The decorated function receives both limits in its argument `extent`.
+    """
 
     def add(inject: Inject) -> Inject:
         @click.option(
-            f"--{many}", "count", type=int, help=f"Number of faults (default, without --minutes: {DEFAULT_FAULTS})."
+            f"--{many}",
+            "count",
+            type=int,
+            help=f"Number of faults to inject (default: {DEFAULT_FAULTS}, or unlimited with --minutes).",
         )
-        @click.option("--minutes", type=float, help="Stop after this time, or after the number of faults if earlier.")
+        @click.option(
+            "--minutes",
+            type=float,
+            help="Stop after this many minutes, unless the requested number of faults is reached first.",
+        )
         @functools.wraps(inject)
         def limited(*arguments: Any, count: int | None, minutes: float | None, **options: Any) -> Awaitable[Run]:
             faults = DEFAULT_FAULTS if count is None and minutes is None else count
@@ -91,9 +110,11 @@ def _extent(many: str) -> Callable[[Inject], Inject]:
 
 
 def _run(what: str, file: Path | None, inject: Callable[[Path], Awaitable[Run]]) -> None:
-    """Inject faults in a new folder, print the result, and exit with 1 on a violation. Raises click.Abort after
-    SIGTERM."""
-    quiet()  # warnings are expected
+    """Run `inject` in a new temporary folder, print the result, and exit with 1 if there was a violation.
+
+    Raises click.Abort on SIGTERM.
+    """
+    quiet()  # hides log warnings, which the injected faults would cause
     folder = Path(tempfile.mkdtemp(prefix=f"trilith-{what}-"))
     keep = True
     try:
@@ -108,7 +129,7 @@ def _run(what: str, file: Path | None, inject: Callable[[Path], Awaitable[Run]])
         raise
     finally:
         if keep:
-            say(f"the cluster's folder is kept: {folder}")
+            say(f"the cluster's folder is kept for inspection: {folder}")
         else:
             shutil.rmtree(folder)
     if file is not None:
@@ -124,7 +145,7 @@ def _seconds(_context: click.Context, _option: click.Parameter, text: str) -> tu
     except ValueError as error:
         raise click.BadParameter(f"{text!r} is not a list of seconds such as 1,5,30") from error
     if min(found) <= 0:
-        raise click.BadParameter(f"{text!r} has a value that is not above 0")
+        raise click.BadParameter(f"all durations in {text!r} must be greater than 0")
     return found
 
 
@@ -139,18 +160,30 @@ async def kill(folder: Path, target: str, **options: Any) -> Run:
 
 
 @_faults("pause", pauses.TARGETS)
-@click.option("--seconds", default="1,5,30", show_default=True, callback=_seconds, help="Lengths, used in turn.")
+@click.option(
+    "--seconds",
+    default="1,5,30",
+    show_default=True,
+    callback=_seconds,
+    help="Comma-separated pause durations in seconds, which are used in rotation.",
+)
 @_extent("times")
 async def pause(folder: Path, target: str, **options: Any) -> Run:
-    """Stop processes for some seconds (SIGSTOP) under load.
+    """Pause processes for some seconds (SIGSTOP) under load.
 
-    Checks that a leader returns no old data when it continues. Exits with 1 on a violation.
+    Checks that a leader serves no stale data when it resumes. Exits with 1 on a violation.
     """
     return await pauses.run(folder, target, **options)
 
 
 @_faults("net", partitions.TARGETS)
-@click.option("--seconds", default="2,8", show_default=True, callback=_seconds, help="Shortest and longest fault.")
+@click.option(
+    "--seconds",
+    default="2,8",
+    show_default=True,
+    callback=_seconds,
+    help="Minimum and maximum duration of a fault in seconds, separated by a comma.",
+)
 @_extent("faults")
 async def net(folder: Path, target: str, *, seconds: tuple[float, ...], **options: Any) -> Run:
     """Inject network faults between members under load. Exits with 1 on a violation.
@@ -169,16 +202,16 @@ async def net(folder: Path, target: str, *, seconds: tuple[float, ...], **option
 
 
 @_faults("clock", clocks.TARGETS)
-@click.option("--seconds", default=3.0, show_default=True, help="How long a clock is wrong.")
+@click.option("--seconds", default=3.0, show_default=True, help="How long a clock stays wrong, in seconds.")
 @_extent("jumps")
 async def clock(folder: Path, target: str, **options: Any) -> Run:
-    """Set members' wall clocks wrong by an hour or 15 minutes, under load. Exits with 1 on a violation.
+    """Shift the wall clocks of members by an hour or by 15 minutes, under load. Exits with 1 on a violation.
 
     \b
     one        one member's clock jumps, and jumps back
-    all        the clocks of all members do
-    strobe     it jumps back and forth every 100 ms
-    restart    members are killed and start again with a wrong clock
+    all        the clocks of all members jump, and jump back
+    strobe     a clock jumps back and forth every 100 ms
+    restart    members are killed and restarted with a wrong clock
     """
     return await clocks.run(folder, target, **options)
 
@@ -189,16 +222,22 @@ async def clock(folder: Path, target: str, **options: Any) -> Run:
     type=click.Choice(disk_errors.CALLS),
     default="fdatasync",
     show_default=True,
-    help="The system call that fails.",
+    help="The system call to fail.",
 )
-@click.option("--error", default="EIO", show_default=True, help="The error of the call (errno(3)).")
-@click.option("--first", default=1, show_default=True, help="Number of the first call that fails.")
-@click.option("--last", default=50, show_default=True, help="Number of the last call that fails.")
+@click.option(
+    "--error", default="EIO", show_default=True, help="The error that the failing call returns, as named in errno(3)."
+)
+@click.option(
+    "--first", default=1, show_default=True, help="The lowest N for which the Nth system call is made to fail."
+)
+@click.option(
+    "--last", default=50, show_default=True, help="The highest N for which the Nth system call is made to fail."
+)
 async def fsync(folder: Path, target: str, *, call: str, error: str, first: int, last: int, **options: Any) -> Run:
-    """Let the Nth fdatasync, or another call, of a member fail once under load, for each N from FIRST to LAST.
+    """Make a member's Nth fdatasync, or another system call, fail under load.
 
-    Checks that the member exits, the cluster continues, and no acknowledged write is lost. Needs strace. Exits with 1
-    on a violation.
+    Injects one failure for each N from --first to --last. Checks that the member exits, the cluster keeps serving, and
+    no acknowledged write is lost. Needs strace. Exits with 1 on a violation.
     """
     return await disk_errors.run(folder, target, Fault(call, error, first, last), **options)
 
@@ -209,38 +248,44 @@ async def fsync(folder: Path, target: str, *, call: str, error: str, first: int,
     type=click.Choice(full_disks.FILE_SYSTEMS),
     default="tmpfs",
     show_default=True,
-    help="The file system that is filled. btrfs needs root and btrfs-progs.",
+    help="The type of file system to fill. btrfs needs root and btrfs-progs.",
 )
 @_extent("times")
 async def disk_full(folder: Path, target: str, **options: Any) -> Run:
-    """Fill the disk of one member or of all to the last byte under load, and free the space again.
+    """Completely fill the disk of one member or of all members under load, and then free the space.
 
-    With one, checks that writes go on. With all, that growing writes are refused, reads work, and deletes work until
-    they are refused too. No process may exit. Needs the permission to mount. Exits with 1 on a violation.
+    With one full disk, checks that writes continue. With all disks full, checks that writes that need more space are
+    refused, that reads work, and that deletes work until they are refused too. No process may exit. Needs permission to
+    mount file systems. Exits with 1 on a violation.
     """
     return await full_disks.run(folder, target, **options)
 
 
 def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) -> list[str]:
-    """The named kinds of faults, by default all that this machine permits."""
+    """Parse the option `--faults` into a list of fault kinds. The default is all kinds that this machine supports."""
     if text is None:
         refused = {kind: reason for kind in combined.KINDS if (reason := combined.unavailable(kind))}
         for kind, reason in refused.items():
-            say(f"without {kind}: {reason}")
+            say(f"skipping faults of the kind {kind}: {reason}")
         return [kind for kind in combined.KINDS if kind not in refused]
     kinds = list(dict.fromkeys(text.split(",")))
     for kind in kinds:
         if kind not in combined.KINDS:
             raise click.BadParameter(f"{kind!r} is not one of {', '.join(combined.KINDS)}")
         if reason := combined.unavailable(kind):
-            raise click.BadParameter(f"{kind} is not possible: {reason}")
+            raise click.BadParameter(f"faults of the kind {kind} cannot be injected on this machine: {reason}")
     return kinds
 
 
 @click.command("run")
-@click.option("--minutes", default=5.0, show_default=True, help="How long faults are injected.")
-@click.option("--faults", "kinds", callback=_kinds, help="Kinds of faults, with commas (default: all).")
-@click.option("--pauses", default=1.0, show_default=True, help="Factor for the pauses between faults.")
+@click.option("--minutes", default=5.0, show_default=True, help="How long to inject faults, in minutes.")
+@click.option(
+    "--faults",
+    "kinds",
+    callback=_kinds,
+    help="Comma-separated kinds of faults to inject (default: all that this machine supports).",
+)
+@click.option("--pauses", default=1.0, show_default=True, help="Multiply the pauses between faults by this factor.")
 @click.option(
     "--interval",
     type=click.FloatRange(0, 5),
@@ -251,15 +296,16 @@ def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) 
 def run_all(
     seed: int | None, file: Path | None, kinds: list[str], minutes: float, pauses: float, interval: float, clients: int
 ) -> None:
-    """Inject faults of many kinds at the same time, while clients use everything that they can do with objects.
+    """Inject many kinds of faults at the same time, while clients use all object operations.
 
-    Checks afterwards that the cluster has recovered, no acknowledged write is lost, all responses were consistent, and
-    metadata, disks and usage agree. After a violation the folder is kept, with an account in account.txt.
+    Checks afterwards that the cluster has recovered, that no acknowledged write is lost, that all responses were
+    consistent, and that metadata, disks and usage agree. After a violation, the cluster's folder is kept, with a report
+    in account.txt.
 
     \b
-    kill       kill -9 of any process, or of all members at once
+    kill       kill -9 of any process, or of all members together
     pause      SIGSTOP, then SIGCONT
-    partition  links of a member or chunk daemon are cut or held
+    partition  links of a member or chunk daemon are cut or stalled
     slow       delayed and throttled links
     disk       a failed fdatasync, or a full disk of a chunk daemon (needs strace)
     rot        corrupt replicas
@@ -272,29 +318,38 @@ def run_all(
 
 
 @click.command()
-@click.option("--minutes", default=2.0, show_default=True, help="How long faults are injected.")
-@click.option("--pauses", default=1.0, show_default=True, help="Factor for the pauses between faults.")
+@click.option("--minutes", default=2.0, show_default=True, help="How long to inject faults, in minutes.")
+@click.option("--pauses", default=1.0, show_default=True, help="Multiply the pauses between faults by this factor.")
 @_common_options
 def transfers(seed: int | None, file: Path | None, minutes: float, pauses: float, clients: int) -> None:
     """Move money between objects with transactions, while processes are killed and members are cut off.
 
-    Checks that every snapshot has the same sum, and that the history is strictly serializable. Exits with 1 on a
-    violation.
+    Checks that the total balance is the same in every snapshot, and that the history is strictly serializable. Exits
+    with 1 on a violation.
     """
     options = RunOptions(seed=drawn_seed(seed), clients=clients, say=say)
     _run("transfers", file, lambda folder: combined.run_transfers(folder, minutes, pauses, **options))
 
 
 @click.command("crash-states")
-@click.option("--operations", default=200, show_default=True, help="Operations of the recorded run.")
-@click.option("--subsets", default=4, show_default=True, help="Random subsets of the unsynced data after each call.")
-@click.option("--seed", type=int, help="Seed of the subsets (default: random, and printed).")
-@click.option("--states", type=int, help="Check only about this many crashes, spread over the run (default: all).")
+@click.option("--operations", default=200, show_default=True, help="Number of operations to record.")
+@click.option(
+    "--subsets",
+    default=4,
+    show_default=True,
+    help="Number of random subsets of the unsynced data to test after each system call.",
+)
+@click.option(
+    "--seed", type=int, help="Random seed for choosing the subsets (default: a random seed, which is printed)."
+)
+@click.option(
+    "--states", type=int, help="Check only about this many crash states, spread over the recording (default: all)."
+)
 def crash_states(operations: int, subsets: int, seed: int | None, states: int | None) -> None:
-    """Start a member on file states that a crash could leave.
+    """Check that a member starts correctly from the file states that a crash could leave.
 
-    After each system call of a recorded run: with all unsynced data, with none, with each piece missing, and with
-    random subsets. Needs strace. Exits with 1 on a violation.
+    Records a member's system calls, and simulates a crash after each call: with all unsynced data, with none of it,
+    with each single piece missing, and with random subsets. Needs strace. Exits with 1 on a violation.
     """
     drawn = drawn_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-crash-") as name:
@@ -307,9 +362,12 @@ def crash_states(operations: int, subsets: int, seed: int | None, states: int | 
 
 @click.command("ledger")
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
-@click.option("--json", "as_json", is_flag=True, help="Print a line of JSON for each sum.")
+@click.option("--json", "as_json", is_flag=True, help="Print each summary as one line of JSON.")
 def show_ledger(file: Path, as_json: bool) -> None:
-    """Sum the runs in FILE by command and target. Exits with 1 if any has a violation or a lost write."""
+    """Summarize the runs recorded in FILE, by command and target.
+
+    Exits with 1 if any run had a violation or lost a write.
+    """
     try:
         totals = run_log.sums(run_log.load(file))
     except ValueError as error:

@@ -1,4 +1,5 @@
-"""Commands that send damaged input to servers of their own, and watch their responses, logs and memory."""
+"""The fuzzing commands of `trilith chaos`. Each starts its own servers, sends them corrupt input, and monitors their
+responses, logs and memory."""
 
 import functools
 import os
@@ -24,28 +25,38 @@ from chaos.harness.processes import Roles
 from cluster.local.create import Shape
 
 CONNECTIONS = 8
-"""Enough to keep the servers busy while some wait for the disk."""
+"""The number of concurrent connections of a fuzzer. It is enough to keep the servers busy while some requests wait for
+the disk."""
 
 DELAY_S = 0.001
-"""Of a failed authentication: with the usual delay the connections would mostly wait."""
+"""The servers' delay after a failed authentication. With the default delay, the fuzzer's connections would spend most
+of their time waiting."""
 
 
 @click.group("fuzz")
 def fuzz() -> None:
-    """Send damaged input to servers, and watch their responses, logs and memory.
+    """Send corrupt input to servers, and monitor their responses, logs and memory.
 
-    Each command starts its own servers, and exits with 1 on a fault: a process that ends or hangs, a traceback, or an
-    unintended 5xx. It prints the smallest input that shows it.
+    Each command starts its own servers. It exits with 1 if a process exits or hangs, logs a traceback, or responds with
+    an unexpected 5xx, and prints the smallest input that reproduces the failure.
     """
 
 
 def _options[F: Callable[..., object]](command: F) -> F:
-    """A decorator that adds the options of all commands."""
+    """Decorate a fuzzing command with the options `--cases` and `--seed`."""
     for option in (
         click.option(
-            "--cases", type=click.IntRange(min=1), default=100_000, show_default=True, help="Number of inputs."
+            "--cases",
+            type=click.IntRange(min=1),
+            default=100_000,
+            show_default=True,
+            help="Number of inputs to generate.",
         ),
-        click.option("--seed", type=int, help="Repeats the inputs of a run (default: random, and printed)."),
+        click.option(
+            "--seed",
+            type=int,
+            help="Random seed, to reproduce the inputs of an earlier run (default: a random seed, which is printed).",
+        ),
     ):
         command = option(command)
     return command
@@ -54,21 +65,21 @@ def _options[F: Callable[..., object]](command: F) -> F:
 @fuzz.command("requests")
 @_options
 def fuzz_requests(cases: int, seed: int | None) -> None:
-    """HTTP requests of all dialects, to the object port and the operator port."""
+    """Send corrupt HTTP requests for all APIs to the object port and the operator port."""
     _fuzz(_requests, cases, seed, with_api=True)
 
 
 @fuzz.command("documents")
 @_options
 def fuzz_documents(cases: int, seed: int | None) -> None:
-    """S3 requests with damaged XML."""
+    """Send S3 requests with corrupt XML bodies."""
     _fuzz(functools.partial(_requests, documents=True), cases, seed, with_api=True)
 
 
 @fuzz.command("frames")
 @_options
 def fuzz_frames(cases: int, seed: int | None) -> None:
-    """Frames to a metadata member and to chunk daemons."""
+    """Send corrupt RPC frames to a metadata member and to chunk daemons."""
     _fuzz(lambda roles, seed: FrameFuzzer(roles.config, seed), cases, seed, with_api=False)
 
 
@@ -76,7 +87,11 @@ def fuzz_frames(cases: int, seed: int | None) -> None:
 @click.argument("folders", nargs=-1, required=True, type=click.Path(exists=True, file_okay=False, path_type=Path))
 @_options
 def fuzz_minio(folders: tuple[Path, ...], cases: int, seed: int | None) -> None:
-    """Files in a temporary copy of the FOLDERS of a small MinIO, for `import minio`. Set MinIO's variables."""
+    """Fuzz `trilith import minio` with corrupt MinIO files.
+
+    FOLDERS are the drives of a small MinIO deployment. Only a temporary copy of them is modified. Set the same
+    environment variables as for that MinIO.
+    """
     drawn = drawn_seed(seed)
     with tempfile.TemporaryDirectory(prefix="trilith-fuzz-") as name, unwrap_interrupt():
         copies = [shutil.copytree(folder, Path(name, str(number))) for number, folder in enumerate(folders)]

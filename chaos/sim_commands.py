@@ -35,16 +35,18 @@ from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
 
 SEEDS = 200
-"""Number of seeds of `sim` by default."""
+"""The default number of seeds that `trilith chaos sim` runs."""
 
 
 _json = click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
-_jobs = click.option("--jobs", type=click.IntRange(min=1), default=1, show_default=True, help="Number of processes.")
+_jobs = click.option(
+    "--jobs", type=click.IntRange(min=1), default=1, show_default=True, help="Number of processes to run in parallel."
+)
 _write = click.option(
     "--write",
     "file",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
-    help="Insert the table into this page, between its markers.",
+    help="Write the table into this Markdown file, between the table's start and end markers.",
 )
 
 
@@ -57,12 +59,17 @@ def _put(file: Path, name: str, text: str) -> None:
 
 @click.command()
 @click.argument("names", nargs=-1)
-@click.option("--seeds", default=search.SEEDS, show_default=True, help="Seeds within which each must be found.")
-@click.option("--jobs", default=1, show_default=True, help="Number of processes.")
+@click.option(
+    "--seeds", default=search.SEEDS, show_default=True, help="Maximum number of seeds to try for each mutant."
+)
+@click.option("--jobs", default=1, show_default=True, help="Number of processes to run in parallel.")
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON line for each mutant.")
 @_write
 def mutants(names: tuple[str, ...], seeds: int, jobs: int, as_json: bool, file: Path | None) -> None:
-    """Insert faults into the product's code, and check that the simulator finds each. Exits with 1 if it misses one."""
+    """Insert deliberate bugs (mutants) into the product's code, and check that the simulator finds them.
+
+    Exits with 1 if the simulator misses a mutant.
+    """
     try:
         planted = search.named(names)
     except KeyError as error:
@@ -82,15 +89,22 @@ def mutants(names: tuple[str, ...], seeds: int, jobs: int, as_json: bool, file: 
 
 @click.command()
 @click.option("--seeds", "seeds", metavar="A-B", help="Range of seeds (default: random, and printed).")
-@click.option("--seed", type=int, help="A single seed.")
-@click.option("--minutes", type=float, help="Fresh seeds until this much time has passed.")
-@click.option("--seconds", default=simulate.FAULTS_S, show_default=True, help="Virtual seconds with faults, per seed.")
-@click.option("--trace", is_flag=True, help="Print every event of --seed.")
+@click.option("--seed", type=int, help="Run only this seed.")
+@click.option("--minutes", type=float, help="Keep running new seeds for this many minutes.")
+@click.option(
+    "--seconds",
+    default=simulate.FAULTS_S,
+    show_default=True,
+    help="Seconds of virtual time during which faults are injected, per seed.",
+)
+@click.option("--trace", is_flag=True, help="Print every simulated event. Requires --seed.")
 @_jobs
 @click.option(
     "--tally", "file", type=click.Path(path_type=Path), help="Append the result to this file, as a line of JSON."
 )
-@click.option("--sum", "summed", is_flag=True, help="Only print the sum of the results in the --tally file.")
+@click.option(
+    "--sum", "summed", is_flag=True, help="Do not simulate; only print the totals of the results in the --tally file."
+)
 @_json
 def sim(
     seeds: str | None,
@@ -136,7 +150,10 @@ def sim(
 
 
 def _has_random_hashes() -> bool:
-    """Whether a seed could have another history in this process than in those of `side_by_side`."""
+    """Return whether hash randomization is enabled in this process.
+
+    If it is, a seed could produce a different history here than in the subprocesses of `side_by_side`.
+    """
     return os.environ.get("PYTHONHASHSEED") != "0"
 
 
@@ -150,7 +167,8 @@ def _print(tally: campaign.Tally, *, as_json: bool) -> None:
 
 
 def _reject_with(option: str, others: dict[str, bool]) -> None:
-    """Raise click.UsageError if options are given that have no effect together with this one."""
+    """Check that none of the options in `others` was given together with `option`. Raises click.UsageError
+    otherwise."""
     given = [name for name, is_given in others.items() if is_given]
     if given:
         raise click.UsageError(f"{option} cannot be combined with {' and '.join(given)}")
@@ -161,31 +179,31 @@ def _seeds(seeds: str | None, seed: int | None, minutes: float | None) -> tuple[
         return seed, seed
     if seeds is None:
         first = secrets.randbits(40)
-        say(f"seeds from {first}")
+        say(f"the first seed is {first}")
         return first, first + (1 << 32 if minutes is not None else SEEDS) - 1
     return _first_and_last(seeds)
 
 
 def _first_and_last(seeds: str) -> tuple[int, int]:
-    """The value of an option `--seeds A-B`."""
+    """Parse the value of `--seeds A-B`, and return the first and the last seed."""
     first, _, last = seeds.partition("-")
     if not first.isdecimal() or not last.isdecimal() or int(first) > int(last):
-        raise click.UsageError(f"--seeds must be A-B with A not above B, not {seeds!r}")
+        raise click.UsageError(f"--seeds must be a range A-B with A <= B, not {seeds!r}")
     return int(first), int(last)
 
 
 @click.command()
-@click.option("--seeds", default="0-9", show_default=True, metavar="A-B", help="The seeds.")
+@click.option("--seeds", default="0-9", show_default=True, metavar="A-B", help="Range of seeds to run.")
 @click.option(
-    "--operations", default=simulate_chunks.OPERATIONS, show_default=True, help="Operations of clients, per seed."
+    "--operations", default=simulate_chunks.OPERATIONS, show_default=True, help="Number of client operations per seed."
 )
 @_jobs
 @click.option("--trace", is_flag=True, help="Print every event of the first seed.")
 @_json
 def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -> None:
-    """Simulate uploads, garbage collection and repair in virtual time, with faults of disks and processes.
+    """Simulate uploads, garbage collection and repair in virtual time, with disk and process faults.
 
-    Odd seeds have coded buckets. A seed always produces the same history. Exits with 1 on a violation.
+    Odd seeds use erasure-coded buckets. A seed always produces the same history. Exits with 1 on a violation.
     """
     first, last = _first_and_last(seeds)
     if _has_random_hashes():
@@ -203,10 +221,10 @@ def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -
 
 
 def _simulation(name: str, simulator: Callable[..., Outcome], default_seeds: str, text: str) -> click.Command:
-    """The command of a simulator that has no options of its own."""
+    """Create the click command for a simulator that has no options of its own."""
 
     @click.command(name, help=f"{text}\n\nA seed always produces the same history. Exits with 1 on a violation.")
-    @click.option("--seeds", default=default_seeds, show_default=True, metavar="A-B", help="The seeds.")
+    @click.option("--seeds", default=default_seeds, show_default=True, metavar="A-B", help="Range of seeds to run.")
     @_json
     def run(seeds: str, as_json: bool) -> None:
         first, last = _first_and_last(seeds)
@@ -223,13 +241,13 @@ lifecycle = _simulation(
     "lifecycle",
     simulate_lifecycle.simulate,
     "0-49",
-    "Simulate lifecycle rules against writers, locks and wrong clocks.",
+    "Simulate lifecycle rules with concurrent writers, object locks and wrong clocks.",
 )
 feeds = _simulation(
     "feeds",
     simulate_feeds.simulate,
     "0-49",
-    "Simulate change feeds, their delivery and their cap, while stewards and targets fail.",
+    "Simulate change feeds, with their delivery and size limit, while stewards and targets fail.",
 )
 garbage = _simulation(
     "garbage",
@@ -241,13 +259,13 @@ rewrites = _simulation(
     "rewrites",
     simulate_rewrites.simulate,
     "0-19",
-    "Simulate the encryption and recoding of existing objects against writers and garbage collection.",
+    "Simulate encrypting existing objects and changing their erasure coding, during writes and garbage collection.",
 )
 past = _simulation(
     "past",
     simulate_rewrites.simulate_bucket_snapshots,
     "0-19",
-    "Simulate snapshots, transactions and restores against writers, rewrites and garbage collection.",
+    "Simulate snapshots, transactions and restores during writes, rewrites and garbage collection.",
 )
 slices = _simulation(
     "slices",
@@ -264,32 +282,39 @@ voters = _simulation(
 
 
 @click.command()
-@click.option("--seed", type=click.IntRange(min=0), help="A single seed.")
-@click.option("--seeds", metavar="K|A-B", help="This many fresh seeds, or a range (default: 3 fresh seeds).")
+@click.option("--seed", type=click.IntRange(min=0), help="Run only this seed.")
+@click.option(
+    "--seeds", metavar="K|A-B", help="A number K of random seeds, or a range A-B of seeds (default: 3 random seeds)."
+)
 @click.option(
     "--seconds",
     type=click.FloatRange(0),
     default=simulate_whole.FAULTS_S,
     show_default=True,
-    help="Virtual seconds with faults.",
+    help="Seconds of virtual time during which faults are injected.",
 )
 @click.option(
     "--with",
     "choices",
     multiple=True,
     type=click.Choice([*simulate_whole.CHOICES]),
-    help="Only this layout, or only these faults and features; repeatable (default: the seed chooses).",
+    help="Use only this cluster layout, fault or feature; repeatable (default: chosen by the seed).",
 )
-@click.option("--mutant", default="", metavar="NAME", help="Plant this fault of `trilith chaos mutants`.")
+@click.option(
+    "--mutant",
+    default="",
+    metavar="NAME",
+    help="Insert this deliberate bug, one of those that `trilith chaos mutants` tests.",
+)
 @click.option("--trace", is_flag=True, help="Print all faults, and the output of all processes.")
-@click.option("--coverage", is_flag=True, help="Print which share of the product's lines has run.")
+@click.option("--coverage", is_flag=True, help="Print the line coverage of the product's code.")
 @_jobs
 @_json
 def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **options: Any) -> None:
-    """Run the whole real product on simulated hosts, drives and links, with faults.
+    """Run the entire product on simulated hosts, drives and network links, with faults.
 
-    With the same code and options, a seed always produces the same history, and so the same digest. Each seed's digest
-    and trace go to standard error, and the report to standard output. Exits with 1 on a violation.
+    With the same code and options, a seed always produces the same history, and therefore the same digest. Each seed's
+    digest and trace go to standard error, and the report goes to standard output. Exits with 1 on a violation.
     """
     if seed is not None:
         _reject_with("--seed", {"--seeds": seeds is not None})
@@ -310,13 +335,15 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
         raise click.UsageError(str(error)) from error
     except KeyError as error:
         names = "; ".join(one.name for one in search.named([]) if one.simulate.__module__.endswith(".whole"))
-        raise click.UsageError(f"there is no mutant {error}; those of the whole product are: {names}") from error
+        raise click.UsageError(
+            f"there is no mutant {error}; the mutants for `trilith chaos whole` are: {names}"
+        ) from error
     tallies, executed = [], defaultdict[str, set[int]](set)
     requests = (simulate_whole.Request(one, **options) for one in range(first, last + 1))
     for request, result in simulate_whole.simulate(requests, jobs):
         say(result.describe(request))
         if not result.broken and not any(name.startswith(campaign.FAULT) for name in result.counts):
-            say(f"seed {result.seed} had no fault")
+            say(f"no fault was injected for seed {result.seed}")
         tallies.append(result.tally())
         for file, lines in result.lines.items():
             executed[file].update(lines)
@@ -326,11 +353,14 @@ def whole(seed: int | None, seeds: str | None, jobs: int, as_json: bool, **optio
 
 
 @click.command()
-@click.option("--seeds", default="0-199", show_default=True, metavar="A-B", help="The seeds, in each mode.")
+@click.option("--seeds", default="0-199", show_default=True, metavar="A-B", help="Range of seeds to run in each mode.")
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON line for each mode.")
 @_write
 def unguarded(seeds: str, as_json: bool, file: Path | None) -> None:
-    """Simulate PySyncObj as shipped, without Trilith's guard, under the same faults: which invariants it violates."""
+    """Show which invariants unmodified PySyncObj violates.
+
+    Simulates the library without Trilith's safety additions, under the same faults as `sim`.
+    """
     first, last = _first_and_last(seeds)
     modes = unguarded_campaign.MODES
     tallies = [
@@ -346,7 +376,7 @@ def unguarded(seeds: str, as_json: bool, file: Path | None) -> None:
 
 
 bare = copy.copy(unguarded)
-"""The name of the command in earlier releases."""
+"""A hidden alias of the command `unguarded`, under the name that earlier releases used."""
 bare.name, bare.hidden = "bare", True
 
 COMMANDS = (chunks, feeds, garbage, lifecycle, mutants, past, rewrites, sim, slices, unguarded, voters, whole, bare)

@@ -1,6 +1,7 @@
-"""The cost of access checks: signed GETs of a small object by root, and by a user with a long policy.
+"""Measures the cost of access checks, by comparing signed GETs of a small object by root and by a user with a long
+policy.
 
-Both callers take turns on one cluster, so that their ratio stays valid when the machine's speed changes.
+The two users alternate on one cluster, so that their ratio stays valid when the machine's speed changes.
 """
 
 from dataclasses import dataclass, replace
@@ -24,12 +25,12 @@ CLIENTS = 8
 STATEMENTS = 20
 
 _KEY = f"{STATEMENTS - 1}/object"
-"""Only the last statement allows to read it."""
+"""The key of the object that the benchmark reads. Only the last statement of the policy allows reading this key."""
 
 
 @dataclass
 class Cost:
-    """The sums of all rounds of a caller. `cpu_s` is that of all servers."""
+    """The totals over all rounds for one user. `cpu_s` is the CPU time of all server processes."""
 
     caller: str
     access: Access
@@ -43,7 +44,8 @@ class Cost:
 
 
 async def run(folder: Path, *, rounds: int, seconds: float) -> list[Cost]:
-    """Measure a new cluster in `folder`; each caller has `rounds` rounds."""
+    """Start a new cluster in `folder`, run `rounds` rounds of GETs as root and as a restricted user, and return the
+    totals for each."""
     cluster = LocalCluster(folder / "cluster")
     async with cluster.running():
         target = Target(cluster.access(), s3=True)
@@ -52,7 +54,7 @@ async def run(folder: Path, *, rounds: int, seconds: float) -> list[Cost]:
         costs = [Cost("root", cluster.access()), Cost(f"user with {STATEMENTS} statements", await _add_user(cluster))]
         servers = Servers.of(cluster)
         for cost in costs:
-            await _round(replace(cost), servers, seconds)  # warms up, and is not counted
+            await _round(replace(cost), servers, seconds)  # warm-up round, not included in the results
         for number in range(rounds):
             for cost in reversed(costs) if number % 2 else costs:
                 await _round(cost, servers, seconds)
@@ -75,7 +77,11 @@ async def _add_user(cluster: LocalCluster) -> Access:
 
 
 async def _round(cost: Cost, servers: Servers, seconds: float) -> None:
-    """Add a round to `cost`. It counts the requests itself: `timed` leaves out the first ones, the CPU time cannot."""
+    """Run one round of GETs, and add its requests, duration and CPU time to `cost`.
+
+    This function counts the requests itself, because `timed` excludes the warm-up requests while the CPU time includes
+    them.
+    """
     target = Target(cost.access, s3=True)
 
     def make(client: int) -> Operation:

@@ -1,6 +1,8 @@
-"""Throughput, latency and CPU time of a new local cluster, compared with the machine's own limits.
+"""Measures the throughput, latency and CPU time of a new local cluster, and compares them with the machine's hardware
+limits.
 
-The S3 workloads are those of `chaos.bench.comparison`; some follow on the REST API, and on the members alone.
+The S3 workloads come from `chaos.bench.comparison`. Additional workloads use the REST API, or call the metadata members
+directly.
 """
 
 from collections.abc import Callable
@@ -17,21 +19,22 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import MIB
 
 LARGE_BYTES = 64 * MIB
-"""Size of the large objects on the REST API."""
+"""The size of the objects in the large-object workloads of the REST API."""
 
 _READS = frozenset({"GET", "HEAD", "list", "read"})
-"""The name of a scenario that only reads has one of these words."""
+"""The words that identify a read-only scenario when they occur in its name."""
 
 
 class Report(msgspec.Struct, kw_only=True):
-    """All results of a run."""
+    """The results of a benchmark run: the machine's limits, and the measurements of each scenario."""
 
     machine: Machine
     figures: list[Figure]
 
 
 async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> Report:
-    """Measure the machine, then a new cluster in `folder`. Raises RuntimeError for a request that fails."""
+    """Measure the machine's limits, then benchmark a new cluster in `folder`. Raises RuntimeError if a request
+    fails."""
     report = Report(machine=await trio.to_thread.run_sync(measure, folder), figures=[])
     say(_machine_text(report.machine))
 
@@ -69,7 +72,8 @@ async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> Re
 
 
 def ratio(figure: Figure, size: int, machine: Machine) -> str:
-    """A scenario with objects of this size, compared with the limit that applies to it."""
+    """Return a text that compares a scenario's result with the relevant limit of the machine. `size` is the object
+    size."""
     if _READS.intersection(figure.name.split()):
         if size >= MIB:
             return f"{figure.mb_s / machine.loopback_mb_s:.0%} of a loopback transfer"
@@ -77,9 +81,9 @@ def ratio(figure: Figure, size: int, machine: Machine) -> str:
     if size >= MIB:
         return f"{figure.mb_s / machine.three_synced_writers_mb_s:.0%} of three synced writers"
     if not machine.fdatasync_4k_p50_ms:
-        return "fdatasync takes no time here"
+        return "fdatasync is too fast to measure on this machine"
     if figure.clients == 1:
-        return f"p50 is {figure.p50_ms / machine.fdatasync_4k_p50_ms:.1f} fdatasyncs"
+        return f"p50 latency is {figure.p50_ms / machine.fdatasync_4k_p50_ms:.1f} times that of an fdatasync"
     return f"{figure.per_s * machine.fdatasync_4k_p50_ms / 1e3:.2f} per fdatasync time"
 
 

@@ -1,7 +1,8 @@
-"""The cost of encryption and compression: PUT and GET of random bytes in a plain bucket, and in the others.
+"""Measures the cost of encryption and compression, by comparing PUT and GET of random bytes with a plain bucket.
 
-The buckets take turns on one cluster, so that their ratios stay valid when the machine's speed changes. An API
-process keeps the keys of the small objects that it has read, so their first and repeated reads are measured apart.
+The buckets alternate on one cluster, so that their ratios stay valid when the machine's speed changes. An API process
+caches the encryption keys of the small objects that it has read, so first reads and repeated reads are measured
+separately.
 """
 
 from collections.abc import Callable
@@ -31,8 +32,11 @@ from cluster.limits import CHUNK_BYTES, KIB, MIB
 
 
 class Subject(NamedTuple):
-    """A `setting` of buckets with the JSON of each mode, the plain one first. A workload is a name, the size of the
-    objects, and the number of clients."""
+    """A bucket setting to benchmark.
+
+    `modes` maps each mode's name to its JSON configuration, starting with the plain mode. Each workload is a tuple of a
+    name, the object size and the number of clients.
+    """
 
     setting: str
     modes: dict[str, object]
@@ -53,12 +57,15 @@ COMPRESSION = Subject(
 _UNTIL_USED_UP_S = 3600.0
 
 type _Turn = Callable[[int, int], MakeClient]
-"""The clients for a bucket and a round, both by number."""
+"""A function that takes a bucket index and a round number, and returns the client factory for that round."""
 
 
 class Cost(msgspec.Struct):
-    """The medians over all rounds. `ratio` is the rate over that of the plain bucket in the same round, and `cpu_ms` is
-    the CPU time of all servers per request."""
+    """The medians over all rounds for one workload and mode.
+
+    `ratio` is the request rate divided by the plain bucket's rate in the same round. `cpu_ms` is the CPU time of all
+    server processes per request.
+    """
 
     workload: str
     mode: str
@@ -68,7 +75,7 @@ class Cost(msgspec.Struct):
 
 
 async def run(folder: Path, subject: Subject, *, rounds: int, seconds: float, done: Callable[[Cost], None]) -> None:
-    """Measure a new cluster in `folder`, and call `done` with each result."""
+    """Benchmark each mode of a bucket setting on a new cluster in `folder`, and call `done` with each result."""
     cluster = LocalCluster.for_machine(folder / "cluster")
     async with cluster.running():
         targets = [await _bucket(cluster, subject, mode) for mode in subject.modes]
@@ -94,7 +101,8 @@ async def run(folder: Path, subject: Subject, *, rounds: int, seconds: float, do
                 return _single_getter(targets[index], stored[index][number : min(map(len, stored)) : rounds], size)
 
             def get_few(index: int, _round: int) -> MakeClient:
-                """These come from the page cache, where decryption costs most."""
+                """Return clients that repeatedly read a few objects. These objects stay in the page cache, where
+                decryption has the largest relative cost."""
                 return getter(targets[index], stored[index][: 4 * clients], size)
 
             await compare(f"PUT {name}", size, clients, seconds, put)
@@ -107,7 +115,7 @@ async def run(folder: Path, subject: Subject, *, rounds: int, seconds: float, do
 
 
 def _single_getter(target: Target, keys: list[str], size: int) -> MakeClient:
-    """GET each of the keys once."""
+    """Return a factory for clients that together GET each key exactly once."""
 
     async def get(connection: Connection) -> None:
         if not keys:

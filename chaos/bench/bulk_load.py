@@ -1,8 +1,9 @@
-"""Fills the default bucket of a stopped cluster with millions of keys, without Raft.
+"""Fills the default bucket of a stopped cluster with millions of keys, bypassing Raft.
 
-One object is stored by S3. Its row is then cloned in a copy of the database, with the revisions, usage and set hash
-that as many PUTs would give. That copy replaces the database of each member, as a snapshot does. It never serves, so it
-can grow further and has exactly the loaded keys. The pages of the tree end up two thirds full, as after random writes.
+One object is stored through the S3 API. Its row is then cloned in a working copy of the database, with the same
+revisions, usage and set hash that real PUTs would produce. The working copy is installed as each member's database,
+like a Raft snapshot. The working copy itself never serves requests, so it contains exactly the loaded keys and can be
+extended later. The B-tree pages end up two thirds full, as they do after random writes.
 """
 
 import os
@@ -29,19 +30,23 @@ from metaraft.storage.inspect import Applied, hash_bytes, read_applied
 from metaraft.storage.member_folder import open_journal, store_directory
 
 OBJECT_BYTES = 64
-"""Size of each object. It is stored in the metadata: with 4 KiB, ten million would take over 40 GB on each member."""
+"""The size of each loaded object. The content is stored in the metadata, so ten million objects of 4 KiB would need
+over 40 GB on each member."""
 
 BATCH = 100_000
-"""Keys per transaction."""
+"""The number of keys inserted in one database transaction."""
 
 
 def loaded_key(number: int) -> str:
-    """The key with this number, from 0. Keys sort as their numbers."""
+    """Return the object key for a number, starting at 0. The keys sort in the same order as their numbers."""
     return f"loaded/{number:012d}"
 
 
 class BulkLoad:
-    """The database with the loaded keys. All methods but `begin` block, and need a stopped cluster."""
+    """A working copy of the metadata database into which keys are bulk-loaded.
+
+    All methods except `begin` block, and require the cluster to be stopped.
+    """
 
     def __init__(self, config: Config) -> None:
         self._config = config
@@ -50,7 +55,7 @@ class BulkLoad:
 
     @classmethod
     async def begin(cls, roles: Roles) -> Self:
-        """Start a new cluster, store the first key, and stop it."""
+        """Start a new cluster, store the first object, stop the cluster, and make a working copy of its database."""
         async with roles.running():
             target = Target(roles.access(), s3=True)
             await send(target.connection(), "PUT", target.path(loaded_key(0)), content(OBJECT_BYTES))
@@ -61,18 +66,19 @@ class BulkLoad:
 
     @property
     def file_bytes(self) -> int:
-        """Size of the database."""
+        """The size of the working copy's database file."""
         return (self._directory / DATA_FILE).stat().st_size
 
     def grow(self, keys: int) -> None:
-        """Add keys until there are this many."""
+        """Add keys until the database contains `keys` keys."""
         for numbers in batched(range(self.keys, keys), BATCH, strict=False):
             with self.transaction() as rows:
                 _clone_first(Counters(rows), numbers)
             self.keys += len(numbers)
 
     def install(self) -> None:
-        """Give all members this database, and empty logs that begin after all their entries."""
+        """Copy the working database to every member, and reset each member's Raft log to start after the highest index
+        of any member."""
         with ExitStack() as stack:
             journals = [stack.enter_context(closing(open_journal(self._config, one))) for one in self._config.member]
             index, term = 1 + max(one.last_index for one in journals), 1 + max(one.term for one in journals)
@@ -82,17 +88,18 @@ class BulkLoad:
                 file = store_directory(self._config, member) / DATA_FILE
                 shutil.copyfile(self._directory / DATA_FILE, file)
                 with file.open("rb") as copy:
-                    os.fsync(copy.fileno())  # else the first commits would wait for it
+                    os.fsync(copy.fileno())  # otherwise the first commits would wait for this file to be flushed
                 journal.set_term(term, None)
                 journal.reset(index, term)
                 journal.sync()
 
     def remove(self) -> None:
-        """Delete this copy of the database."""
+        """Delete the working copy of the database."""
         shutil.rmtree(self._directory)
 
     def _copy_newest(self) -> None:
-        """Copy the database that has applied most: a follower may have stopped before the last commit."""
+        """Copy the member database with the highest applied index, because a follower may have stopped before the last
+        commit."""
         config = self._config
         self._directory.mkdir()
         with ExitStack() as stack:
@@ -105,7 +112,7 @@ class BulkLoad:
 
     @contextmanager
     def transaction(self) -> Iterator[LmdbRows]:
-        """A write transaction that keeps the stored set hash right."""
+        """Open a write transaction on the working copy, and update the stored set hash when the transaction ends."""
         environment = open_environment(self._directory, self._config.limits.map_bytes, create=False)
         with closing(environment), environment.begin(write=True) as txn:
             rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbRows(txn, 0)).set_hash, "big"))
@@ -115,18 +122,22 @@ class BulkLoad:
 
 
 def first_version(counters: Counters) -> tuple[Bucket, Version]:
-    """The default bucket, and the object that was stored in it by S3."""
+    """Return the default bucket and the version of its first object, which was stored through the S3 API."""
     bucket = counters.bucket(DEFAULT_BUCKET)
     assert isinstance(bucket, Bucket)
     place = place_of(bucket, loaded_key(0))
     assert isinstance(place, Place)
     first = newest_version(counters, place)
-    assert first is not None, "the first key was acknowledged"
+    assert first is not None, "the first object is missing from the database although its PUT was acknowledged"
     return bucket, first.version
 
 
 def _clone_first(counters: Counters, numbers: tuple[int, ...]) -> None:
-    """What `metaraft.state.versions.add_version` writes for new keys with inline content, without its checks."""
+    """Insert a copy of the first object under the key for each number.
+
+    Writes the same rows as `metaraft.state.versions.add_version` does for new keys with inline content, but skips its
+    checks.
+    """
     bucket, first = first_version(counters)
     for number in numbers:
         version = msgspec.structs.replace(first, revision=counters.revise(bucket.space))

@@ -1,7 +1,7 @@
-"""The cost of erasure coding: PUT and GET in a bucket with three replicas, and in one that is coded 4+2.
+"""Measures the cost of erasure coding, by comparing PUT and GET in a 4+2 bucket and in a bucket with three replicas.
 
-The buckets take turns on one cluster of six disks, so that their ratios stay valid when the machine's speed changes.
-For degraded reads two daemons are paused, which is what a host of three has.
+The buckets alternate on one cluster of six disks, so that their ratios stay valid when the machine's speed changes. For
+degraded reads, two chunk daemons are paused, which corresponds to losing one of three hosts.
 """
 
 import signal
@@ -26,12 +26,15 @@ SCHEMES: dict[str, dict[str, object]] = {"3 copies": {"copies": 3}, "4+2": {"cod
 CLIENTS = 4
 
 _SETTLE_S = 1.0
-"""The pause after a turn, in which the last replicas of its writes are stored."""
+"""The pause after each round, which lets the last replicas of that round's writes be stored."""
 
 
 class Cost(msgspec.Struct):
-    """The medians over all rounds. `ratio` is the rate over that of three replicas on healthy disks, and `cpu_ms` is
-    the CPU time of all servers per request."""
+    """The medians over all rounds for one workload and redundancy scheme.
+
+    `ratio` is the throughput divided by the throughput with three replicas on healthy disks. `cpu_ms` is the CPU time
+    of all server processes per request.
+    """
 
     workload: str
     scheme: str
@@ -41,7 +44,7 @@ class Cost(msgspec.Struct):
 
 
 def run(folder: Path, *, on_hosts: bool, size: int, rounds: int, seconds: float, done: Callable[[Cost], None]) -> None:
-    """Measure a new cluster in `folder` with objects of `size` bytes, and call `done` with each result. Blocks."""
+    """Benchmark a new cluster in `folder` with objects of `size` bytes, and call `done` with each result. Blocks."""
     with ExitStack() as stack:
         if on_hosts:
             stack.enter_context(connected_hosts(len(HOSTS)))
@@ -57,7 +60,11 @@ def run(folder: Path, *, on_hosts: bool, size: int, rounds: int, seconds: float,
 async def _measure(
     parts: Sequence[LocalCluster], size: int, rounds: int, seconds: float, done: Callable[[Cost], None]
 ) -> None:
-    """The clients use the first of the cluster's `parts`, and the last one has the disks that are paused."""
+    """Run the PUT, GET and degraded GET workloads.
+
+    `parts` are the hosts of the cluster. The clients connect to the first host, and two chunk daemons of the last host
+    are paused for the degraded reads.
+    """
     await parts[0].wait_all_up()
     targets = {scheme: await _bucket(parts[0], number, scheme) for number, scheme in enumerate(SCHEMES)}
     stored: dict[str, list[str]] = {scheme: [] for scheme in SCHEMES}
@@ -68,13 +75,14 @@ async def _measure(
         make = putter(target, method, size, keys) if method == "PUT" else getter(target, keys, size)
         figure = await timed_whole(method, size, seconds, [*map(make, range(CLIENTS))], servers)
         target.close()
-        del keys[:-CLIENTS]  # reads come from the page cache, where decoding costs most
+        del keys[:-CLIENTS]  # few keys, so reads hit the page cache, where decoding has the largest relative cost
         await trio.sleep(min(_SETTLE_S, seconds))
         return figure
 
     async def compare(method: str) -> list[Figure]:
-        """Report both schemes, and return the figures of the replicas."""
-        for scheme in SCHEMES:  # not counted: buffers are new
+        """Measure and report both schemes for one HTTP method, and return the results of the rounds with three
+        replicas."""
+        for scheme in SCHEMES:  # warm-up round that allocates buffers; not included in the results
             await turn(method, scheme)
         figures: dict[str, list[Figure]] = {scheme: [] for scheme in SCHEMES}
         for number in range(rounds):
@@ -91,7 +99,7 @@ async def _measure(
         for name in paused:
             parts[-1].signal(name, signal.SIGSTOP)
         await trio.sleep(DOWN_S)
-        await turn("GET", "4+2")  # the parity is not cached yet
+        await turn("GET", "4+2")  # warm-up round that loads the parity fragments into the page cache
         done(_cost("degraded GET", "4+2", [await turn("GET", "4+2") for _ in range(rounds)], healthy))
     finally:
         for name in paused:

@@ -1,8 +1,7 @@
-"""The same S3 workloads on a new cluster of ours and on another S3 store, each in turn, so that both see the same
-machine.
+"""Runs the same S3 workloads on a new Trilith cluster and on another S3 store.
 
-Each store gets a bucket of its own, which is emptied and removed at the end. Every object has other bytes, so nothing
-is stored once for many.
+The stores alternate, so that both run under the same machine conditions. Each store gets a new bucket, which is emptied
+and removed at the end. Every object has different content, so deduplication has no effect.
 """
 
 import random
@@ -41,13 +40,13 @@ from cluster.limits import KIB, MIB
 
 PART_BYTES = 8 * MIB
 LISTED = 2500
-"""Keys below the prefix that is listed."""
+"""The number of keys under the prefix that the listing workload lists."""
 
 READ_SHARE = 0.7
-"""Share of reads in mixed load."""
+"""The share of reads in the mixed workload."""
 
 REMOVALS_MAX = 5
-"""Attempts to remove a bucket."""
+"""The maximum number of attempts to remove the benchmark's bucket."""
 
 _UPLOAD = re.compile(rb"<UploadId>([^<]+)</UploadId>")
 _KEY = re.compile(rb"<Key>([^<]+)</Key>")
@@ -55,19 +54,19 @@ _KEY = re.compile(rb"<Key>([^<]+)</Key>")
 
 @dataclass
 class Store(Target):
-    """An S3 store under test. `stored`: keys by size."""
+    """An S3 store under test. `stored` maps each object size to the keys that were stored with that size."""
 
     name: str = ""
     stored: defaultdict[int, list[str]] = field(default_factory=lambda: defaultdict(list))
 
     @classmethod
     def of(cls, name: str, access: Access) -> Self:
-        """The store with a bucket for this run."""
+        """Return a store with a random bucket name for this run. Does not create the bucket."""
         return cls(access, f"trilith-bench-{secrets.token_hex(4)}", s3=True, name=name)
 
 
 type Workload = Callable[[Store, int], MakeClient]
-"""The clients of a workload with objects of this size."""
+"""A function that takes a store and an object size, and returns a factory for the workload's clients."""
 
 
 def _put(store: Store, size: int) -> MakeClient:
@@ -95,12 +94,12 @@ def _mixed(store: Store, size: int) -> MakeClient:
 
 
 def _repeated(operation: Callable[[Store, Connection, int], Awaitable[None]]) -> Workload:
-    """A workload whose clients repeat one function."""
+    """Return a workload in which each client repeatedly calls `operation`."""
     return lambda store, size: lambda _client: partial(operation, store, store.connection(), size)
 
 
 async def _delete(store: Store, connection: Connection, _size: int) -> None:
-    """Delete a small object that an earlier workload has stored. Raises UsedUp."""
+    """Delete a small object that an earlier workload stored. Raises UsedUp if no such object is left."""
     if not (stored := store.stored[SMALL_BYTES]):
         raise UsedUp
     await send(connection, "DELETE", store.path(stored.pop()))
@@ -120,9 +119,9 @@ async def _upload(store: Store, connection: Connection, size: int) -> None:
 
 
 async def upload_in_parts(connection: Connection, path: str, size: int, part_bytes: int) -> None:
-    """A multipart upload by S3, one part after the other. Raises RuntimeError."""
+    """Upload an object as an S3 multipart upload, one part at a time. Raises RuntimeError if a request fails."""
     found = _UPLOAD.search((await send(connection, "POST", f"{path}?uploads=")).body)
-    assert found is not None, "the store did not begin an upload"
+    assert found is not None, "the store's response to CreateMultipartUpload has no UploadId"
     upload_id, listed = found[1].decode(), ""
     for number, at in enumerate(range(0, size, part_bytes), 1):
         target = f"{path}?partNumber={number}&uploadId={upload_id}"
@@ -133,9 +132,9 @@ async def upload_in_parts(connection: Connection, path: str, size: int, part_byt
 
 
 async def _list(store: Store, connection: Connection, _size: int) -> None:
-    """List `LISTED` keys, a page after the other."""
+    """List all `LISTED` keys page by page, and check their number."""
     if len(keys := await _keys(connection, store, "listed%2F")) != LISTED:
-        raise RuntimeError(f"a listing has {len(keys)} of {LISTED} keys")
+        raise RuntimeError(f"the listing returned {len(keys)} keys instead of {LISTED}")
 
 
 async def _keys(connection: Connection, store: Store, prefix: str) -> list[str]:
@@ -161,17 +160,21 @@ WORKLOADS: tuple[tuple[str, int, int, Workload], ...] = (
     ("GET 64 MiB", 4, 64 * MIB, _get),
     (f"list {LISTED:,} keys", 4, 0, _repeated(_list)),
 )
-"""Name, number of clients and bytes that an operation moves. A workload may use what an earlier one has stored."""
+"""The S3 workloads, as tuples of name, number of clients, bytes per operation and workload function. A workload may use
+objects that an earlier workload stored."""
 
 
 async def store_listed(store: Store) -> None:
-    """Store the keys that a workload lists. Raises RuntimeError."""
+    """Store the keys for the listing workload. Raises RuntimeError if a request fails."""
     await _each(store, [f"listed/{number:05d}" for number in range(LISTED)], "PUT")
 
 
 @asynccontextmanager
 async def prepared(store: Store) -> AsyncIterator[None]:
-    """The store with a new bucket, which is removed after the context. Raises RuntimeError."""
+    """Create the store's benchmark bucket with the keys to list, and remove the bucket when the context exits.
+
+    Raises RuntimeError if a request fails.
+    """
     await send(store.connection(), "PUT", f"/{store.bucket}")
     try:
         await store_listed(store)
@@ -183,8 +186,12 @@ async def prepared(store: Store) -> AsyncIterator[None]:
 
 
 async def _remove(store: Store) -> None:
-    """Remove the bucket. Raises RuntimeError. A store may complete the last writes although their clients have gone."""
-    connection = store.connection()  # stores close those that were idle during the workloads
+    """Empty and remove the benchmark bucket.
+
+    Retries, because a store may still complete writes whose clients have disconnected. Raises RuntimeError if the last
+    attempt fails.
+    """
+    connection = store.connection()  # a new connection, because stores close idle connections
     for attempt in range(1, REMOVALS_MAX + 1):
         await _each(store, await _keys(connection, store, ""), "DELETE")
         try:
@@ -201,7 +208,10 @@ async def _each(store: Store, keys: list[str], method: str) -> None:
 
 
 def other_store(url: str) -> Store:
-    """The store at a URL, with the keys of the environment. Raises Refused."""
+    """Return the store at `url`, with the access key from the environment.
+
+    Raises Refused if the URL is not an http:// URL or the keys are not set.
+    """
     parts = urlsplit(url)
     if parts.scheme != "http" or not parts.hostname:
         raise Refused("BadEndpoint", f"{url} is not an http:// URL, such as http://127.0.0.1:9000")
@@ -209,7 +219,10 @@ def other_store(url: str) -> Store:
 
 
 async def run(folder: Path, url: str, *, seconds: float, say: Callable[[str], object]) -> list[tuple[Figure, Figure]]:
-    """Compare a new cluster in `folder` with the store at a URL. Raises Refused, RuntimeError."""
+    """Compare a new cluster in `folder` with the store at `url`.
+
+    Raises Refused if the URL or the keys are invalid, and RuntimeError if a request fails.
+    """
     other = other_store(url)
     cluster = LocalCluster.for_machine(folder / "cluster")
     async with cluster.running():
@@ -219,7 +232,8 @@ async def run(folder: Path, url: str, *, seconds: float, say: Callable[[str], ob
 async def compare(
     ours: Store, other: Store, *, seconds: float, say: Callable[[str], object]
 ) -> list[tuple[Figure, Figure]]:
-    """Run each workload on our store, and then on the other one. Raises RuntimeError for a request that fails."""
+    """Run each workload on `ours` and then on `other`, and return the pairs of results. Raises RuntimeError if a
+    request fails."""
     figures = []
     say(f"{'':<22} {'clients':>7}  {ours.name:>20} {other.name:>20}   ratio   p99 ms")
     async with prepared(ours), prepared(other):

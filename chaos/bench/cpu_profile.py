@@ -1,7 +1,7 @@
 """Samples processes with `perf`, and groups their CPU time by cause.
 
-Distributions strip the names of the inner loops from OpenSSL and the C library. So the profiler first samples a short
-program for each such loop, and notes the addresses at which that program spends its time.
+Linux distributions strip the symbols of the inner loops from OpenSSL and the C library. The profiler therefore first
+samples a short program for each such loop, and records the addresses at which that program spends its time.
 """
 
 import re
@@ -17,9 +17,10 @@ from chaos.harness.programs import output_of
 from cluster.errors import Refused
 
 CAUSES = ("Python", "kernel", "TLS", "MD5", "SHA-256", "BLAKE3", "copies", "other")
-"""`copies` counts only copies outside the kernel. `TLS` is all of OpenSSL except the two digests."""
+"""The categories into which CPU time is grouped. `copies` counts only memory copies outside the kernel. `TLS` is all of
+OpenSSL except MD5 and SHA-256."""
 
-_PATTERNS = {  # the first one that matches "FILE FUNCTION" decides
+_PATTERNS = {  # matched against "FILE FUNCTION"; the first matching pattern wins
     "kernel": r"^\[(?!vdso|unknown)",
     "MD5": r" .*md5",
     "SHA-256": r" .*sha256",
@@ -34,11 +35,14 @@ _LOOPS = {
     "copies": "for size in [2**11, 2**14, 2**20] * 500:\n for _ in range(2**20 // size): data[:size] = other[:size]",
 }
 _PRELUDE = "import hashlib; data, other = (memoryview(bytearray(b'x' * 2**20)) for _ in range(2))\n"
-_LOOP_SAMPLES_MIN = 5  # the start of the program leaves fewer samples at any address
+_LOOP_SAMPLES_MIN = 5  # the interpreter's startup causes fewer samples than this at any one address
 
 
 class Profiler:
-    """Keeps its last recording in `folder`. All methods raise Refused (ProgramFailed) if `perf` fails."""
+    """Profiles processes with `perf`, and keeps the last recording in `folder`.
+
+    All methods raise Refused (ProgramFailed) if `perf` fails.
+    """
 
     def __init__(self, folder: Path) -> None:
         self._file = folder / "perf.data"
@@ -53,19 +57,23 @@ class Profiler:
 
     @contextmanager
     def recording(self, pids: Iterable[int]) -> Iterator[None]:
-        """Sample these processes during the context. `perf` records all processes, because threads come and go."""
+        """Sample the processes `pids` while the context is active.
+
+        `perf` records all processes, because threads start and exit during the recording. The report is filtered by
+        pid.
+        """
         self._pids = ",".join(map(str, pids))
         line = [*self._record, "--freq=999", "--all-cpus", "--", "sh", "-c", "echo; cat"]
         with subprocess.Popen(line, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as perf:  # noqa: S603
             assert perf.stdout is not None
-            perf.stdout.readline()  # perf samples from the start of its command until `cat` ends
+            perf.stdout.readline()  # waits until perf is sampling; it then samples until `cat` exits
             yield
             error = perf.communicate()[1]
         if perf.returncode:
-            raise Refused("ProgramFailed", f"perf ended with code {perf.returncode}: {error.strip()}")
+            raise Refused("ProgramFailed", f"perf exited with code {perf.returncode}: {error.strip()}")
 
     def shares(self) -> dict[str, float]:
-        """The share of each cause in the last recording."""
+        """Return each cause's share of the CPU time in the last recording."""
         return shares_of(self._samples(f"--pid={self._pids}"), self._unnamed)
 
     def _samples(self, *filters: str) -> Counter[str]:
@@ -74,7 +82,10 @@ class Profiler:
 
 
 def parse_report(report: str) -> Counter[str]:
-    """The number of samples for each "FILE FUNCTION". A block of 256 addresses stands for a function without a name."""
+    """Parse the output of `perf report`, and return the number of samples for each "FILE FUNCTION".
+
+    For a function without a symbol, FUNCTION is its block of 256 addresses.
+    """
     samples: Counter[str] = Counter()
     for count, file, function in re.findall(r"^ *(\d+) *;(\S+) *;\[.\] ([^\s;]+)", report, re.MULTILINE):
         samples[f"{file} {function[:-2] if function.startswith('0x') else function}"] += int(count)
@@ -82,11 +93,14 @@ def parse_report(report: str) -> Counter[str]:
 
 
 def shares_of(samples: Counter[str], unnamed: Mapping[str, str]) -> dict[str, float]:
-    """The share of each cause. `unnamed` has the causes of blocks of addresses. Raises Refused (ProgramFailed)."""
+    """Return each cause's share of the samples. `unnamed` maps address blocks without symbols to their causes.
+
+    Raises Refused (ProgramFailed) if there are no kernel samples, which happens when `perf` does not run as root.
+    """
     counts: Counter[str] = Counter()
     for place, count in samples.items():
         matching = (cause for cause, pattern in _PATTERNS.items() if re.search(pattern, place, re.IGNORECASE))
         counts[unnamed.get(place) or next(matching, "other")] += count
     if not counts["kernel"]:
-        raise Refused("ProgramFailed", "perf has recorded no time in the kernel; run the profile as root")
+        raise Refused("ProgramFailed", "perf recorded no time in the kernel; run the profile as root")
     return {cause: counts[cause] / counts.total() for cause in CAUSES}

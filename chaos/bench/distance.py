@@ -1,4 +1,4 @@
-"""One download at a time from a bucket that is coded 4+2, on three hosts with a delay between them."""
+"""Measures single downloads from a bucket with 4+2 erasure coding, on three hosts with network latency between them."""
 
 from pathlib import Path
 
@@ -12,7 +12,10 @@ from chaos.harness.namespaces import connected_hosts, entered
 
 
 def run(folder: Path, *, source: Path | None, size: int, round_trip_s: float, rounds: int) -> list[float]:
-    """The MB/s of each download from a new cluster in `folder`, which runs the checkout `source` or this program."""
+    """Return the MB/s of each download from a new cluster in `folder`.
+
+    The cluster runs the code in the checkout `source`, or the current code if `source` is None.
+    """
     with (
         connected_hosts(len(HOSTS)),
         delayed(HOSTS, round_trip_s),

@@ -1,7 +1,8 @@
-"""The speed of an edge whose link to the origin is slow, beside the origin itself and nginx's cache. Blocks.
+"""Measures the speed of an edge with a slow link to its origin, compared with the origin itself and with nginx's cache.
 
-The origin has one network namespace. The edge, nginx and the clients share another. The two caches take turns, so that
-their ratio stays valid when the machine's speed changes. nginx neither asks the origin nor verifies what it sends.
+The origin runs in one network namespace. The edge, nginx and the clients share another. The two caches alternate, so
+that their ratio stays valid when the machine's speed changes. Unlike the edge, nginx does not contact the origin on a
+cache hit, and does not verify what it sends. All functions block.
 """
 
 import http.client
@@ -32,7 +33,8 @@ from cluster.limits import MIB
 
 ORIGIN, MISS, HIT, NGINX = "from the origin", "edge, not cached", "edge, cached", "nginx, cached"
 RESTARTED = "edge, cached, first read after a restart"
-"""The edge then has no fingerprints, and verifies each block by its hash."""
+"""The label for a cached read after a restart. A restarted edge has no block fingerprints yet, so it verifies each
+block by its hash."""
 
 _RESTARTS = 5
 
@@ -59,8 +61,13 @@ http {{
 
 
 class Speed(msgspec.Struct):
-    """`mb_s` is the rate of one download by its source; that of a cache is a median. The crowd are clients that miss at
-    once: `crowd_transfers` is the bytes on the link, with all headers, over the size of the object."""
+    """The results of the edge benchmark.
+
+    `mb_s` maps each download source to the rate of a single download; for a cache, this is a median. The `crowd_`
+    fields describe many clients that concurrently request the same uncached object: `crowd_s` is the time until the
+    last client finishes, and `crowd_transfers` is the bytes on the link, including all headers, divided by the object
+    size.
+    """
 
     mb_s: dict[str, float]
     crowd_s: float
@@ -68,7 +75,8 @@ class Speed(msgspec.Struct):
 
 
 def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> Speed:
-    """Measure with objects of `size` bytes. Raises Refused if the machine lacks something."""
+    """Run the edge benchmark with objects of `size` bytes. Raises Refused if nginx or network namespaces are
+    unavailable."""
     nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
     if nginx is None:
         raise Refused("NoNginx", "this benchmark needs nginx")
@@ -105,13 +113,14 @@ def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> S
         restarted = []
         for _ in range(min(rounds, _RESTARTS)):
             with new_edge():
-                _download(access, _EDGE, "crowd", None)  # the process's first request is slow for other reasons
+                _download(access, _EDGE, "crowd", None)  # warm-up: a new process is slow on its first request
                 restarted.append(rate(_EDGE))
         return Speed(mb_s | {RESTARTED: median(restarted)}, crowd_s, transfers)
 
 
 def _crowd(access: Access, clients: int, checksum: int) -> float:
-    """The seconds until the last of the clients has the object."""
+    """Download one uncached object with `clients` concurrent clients, and return the seconds until the last client
+    finishes."""
     start = threading.Barrier(clients)
 
     def download(_number: int) -> float:
@@ -159,14 +168,14 @@ def _upload(access: Access, host: str, key: str, size: int) -> int:
 
 
 def _download(access: Access, host: str, key: str, checksum: int | None) -> float:
-    """The seconds that a download takes."""
+    """Download an object, verify `checksum` if it is given, and return the elapsed seconds."""
     buffer, found, began = memoryview(bytearray(MIB)), 0, time.perf_counter()
     with _request(access, host, key) as response:
         while count := response.readinto(buffer):
             if checksum is not None:
                 found = crc32c(buffer[:count], found)
         if response.length or checksum not in (None, found):
-            raise RuntimeError(f"{host} has sent wrong or too few bytes of {key}")
+            raise RuntimeError(f"{host} sent wrong or too few bytes for the object {key}")
     return time.perf_counter() - began
 
 

@@ -1,4 +1,5 @@
-"""The eviction of an edge without processes: its hit rate beside that of LRU, and the memory of its index."""
+"""Measures the edge's eviction policy without starting processes: its hit rate compared with LRU, and the memory of its
+index."""
 
 import gc
 import tracemalloc
@@ -18,8 +19,11 @@ from cluster.limits import GIB
 
 
 class HitRate(msgspec.Struct):
-    """Shares of the Zipf requests that hit: before the scan, in as many requests after it as the cache has objects, and
-    while a second scan makes every other request."""
+    """The cache hit rates of one eviction policy for Zipf-distributed requests.
+
+    `steady` is measured before any scan. `after_scan` is measured directly after a scan, over as many requests as the
+    cache holds objects. `during_scan` is measured while every second request belongs to a scan.
+    """
 
     policy: str
     steady: float
@@ -28,7 +32,11 @@ class HitRate(msgspec.Struct):
 
 
 def hit_rates(*, objects: int = 100_000, cached: int = 10_000, requests: int = 300_000) -> list[HitRate]:
-    """Requests for `objects` of one size follow Zipf's law with exponent 1. A scan reads as many other objects once."""
+    """Simulate the S3-FIFO and LRU eviction policies, and return their hit rates.
+
+    The requests for `objects` equally sized objects follow Zipf's law with exponent 1. A scan reads the same number of
+    other objects, once each.
+    """
     weights = list(accumulate(1 / rank for rank in range(1, objects + 1)))
     names = [b"%d" % rank for rank in range(objects)]
 
@@ -81,8 +89,11 @@ def _lru(capacity: int) -> Callable[[bytes], bool]:
 
 
 async def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 20_000) -> int:
-    """The memory of the index of a full cache that has evicted as much again. `folder` does not exist, so that the free
-    space of a disk does not limit the cache. The store reads trio's clock."""
+    """Return the index memory per GiB of cached data, for a full cache that has already evicted its capacity once.
+
+    `folder` must not exist, so that a drive's free space does not limit the cache. The function is async because the
+    store reads trio's clock.
+    """
     random, count = Random(1), block_count(chunk_bytes)
     gc.collect()
     tracemalloc.start()

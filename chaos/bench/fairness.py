@@ -1,7 +1,7 @@
-"""The latency of one user's single client, beside another user with many connections.
+"""Measures the latency of one user's single client while another, busy user has many connections.
 
-The busy user runs in a process of its own, so that it does not delay the measuring client. It retries after the time
-that a 503 names. Both users sign for S3, and come from the same address.
+The busy user runs in a separate process, so that it does not delay the measuring client. After a 503, it waits for the
+Retry-After time and retries. Both users sign their requests for S3, and connect from the same address.
 """
 
 import os
@@ -31,17 +31,21 @@ LOADS = ("get", "put", "large-get", "large-put", "slow-put")
 
 LARGE_BYTES = 8 * MIB
 CHUNKED_BYTES = 64 * KIB
-"""The single client also reads an object of this size, which needs a buffer and a disk."""
+"""The size of an object that the single client reads in addition to the small object. Reading it needs a buffer and a
+disk."""
 
 WARM_UP_S = 3.0
 PAUSE_S = 0.005
-"""Between two requests of the single client."""
+"""The pause between two requests of the single client."""
 
 P99_SHARE_MAX = 0.2
 
 
 class Outcome(msgspec.Struct):
-    """`single` has the latencies of the single client with its retries, and `refused` the attempts that failed."""
+    """The results of one fairness scenario.
+
+    `single` has the single client's latencies, including retries, and `refused` is the number of its failed attempts.
+    """
 
     single: Figure
     refused: int
@@ -50,16 +54,19 @@ class Outcome(msgspec.Struct):
 
     def __str__(self) -> str:
         return (
-            f"p50 {self.single.p50_ms:.0f} ms, p99 {self.single.p99_ms:.0f} ms of {self.single.operations} requests, "
-            f"{self.refused} refused; the busy user: {self.busy_per_s:.0f}/s, {self.busy_refused} refused"
+            f"p50 {self.single.p50_ms:.0f} ms, p99 {self.single.p99_ms:.0f} ms over {self.single.operations} "
+            f"requests, {self.refused} refused; the busy user: {self.busy_per_s:.0f}/s, {self.busy_refused} refused"
         )
 
 
 async def run(
     folder: Path, other: Path | None, loads: Iterable[str], connections: int, seconds: float, say: Callable[[str], None]
 ) -> bool:
-    """Measure this program and the source tree `other`. Returns whether the single client was never refused here, and
-    had at most `P99_SHARE_MAX` of its p99 there."""
+    """Run the fairness benchmark on the current code, and on the source tree `other` if it is given.
+
+    Returns True if the current code never refused the single client, and that client's p99 latency was at most
+    `P99_SHARE_MAX` times its p99 latency on `other`.
+    """
     is_fair, own = True, dict[str, Outcome]()
     for source in (None, other) if other else (None,):
         cluster = LocalCluster(folder / ("other" if source else "own"), source=source)
@@ -73,12 +80,12 @@ async def run(
                 else:
                     share = own[load].single.p99_ms / found.single.p99_ms
                     is_fair = is_fair and share <= P99_SHARE_MAX
-                    say(f"{load} on {source}: {found}; this program has {share:.1%} of that p99")
+                    say(f"{load} on {source}: {found}; the p99 of the current code is {share:.1%} of this p99")
     return is_fair
 
 
 async def _add_user(cluster: LocalCluster, name: str) -> Access:
-    """A user with a bucket of its name, and three objects in it."""
+    """Create a user who owns a bucket of the same name with three objects, and return the user's credentials."""
     access = replace(cluster.access(), access_key=name, secret_key=os.urandom(20).hex())
     with Client(cluster.access(operator=True)) as client:
         client.send_json("POST", "/users", {"name": name, "access_key": name, "secret_key": access.secret_key}).body()
@@ -104,7 +111,7 @@ async def _measure(busy: Access, single: Access, load: str, connections: int, se
         while (began := trio.current_time()) < until:
             method, key, body = requests[len(latencies) % len(requests)]
             while not await _attempt(connection, method, f"/single/{key}", body, counts):
-                pass  # without a pause, which would count as latency
+                pass  # retries immediately, because a pause would count as latency
             latencies.append(trio.current_time() - began)
             await trio.sleep(PAUSE_S)
         done, refused = msgspec.json.decode(await process.stdout.receive_some())
@@ -113,8 +120,9 @@ async def _measure(busy: Access, single: Access, load: str, connections: int, se
 
 
 async def _attempt(connection: Connection, method: str, path: str, body: bytes, counts: Counter[str]) -> bool:
-    """Send a request once, and return whether it has succeeded. Raises RuntimeError for other errors than 503."""
-    status, sent = 503, [body] if len(body) > SMALL_BYTES else body  # a list is neither hashed nor copied
+    """Send a request once, and return whether it succeeded. Raises RuntimeError for any error status other than 503."""
+    # A body given as a list is sent without hashing or copying.
+    status, sent = 503, [body] if len(body) > SMALL_BYTES else body
     with suppress(ConnectionFailed):
         status = (await connection.request(method, path, body=sent, size=len(body), count_only=True)).status
     if status not in (200, 503):
@@ -124,7 +132,7 @@ async def _attempt(connection: Connection, method: str, path: str, body: bytes, 
 
 
 async def _slow_put(access: Access, path: str, counts: Counter[str]) -> None:
-    """Upload with 64 KiB a second, until the server closes the connection."""
+    """Upload an object at 64 KiB a second, until the server closes the connection."""
     host = access.endpoint.removeprefix("http://")
     signature = Signer(access.access_key, access.secret_key, host).headers("PUT", path, None, "")
     head = f"PUT {path} HTTP/1.1\r\nHost: {host}\r\nContent-Length: {1024 * MIB}\r\n{signature}\r\n"
@@ -139,7 +147,11 @@ async def _slow_put(access: Access, path: str, counts: Counter[str]) -> None:
 
 
 async def _be_busy(endpoint: str, secret: str, load: str, connections: int, seconds: float) -> None:
-    """Write a space at the start, and the numbers of completed and refused requests at the end."""
+    """Generate the busy user's load for `seconds`. This is the main function of a subprocess.
+
+    Writes a space character to stdout when it starts, and the numbers of completed and refused requests when it
+    finishes.
+    """
     access, counts = Access(endpoint, "busy", secret), Counter[str]()
     body = random.randbytes({"put": SMALL_BYTES, "large-put": LARGE_BYTES}.get(load, 0))
 

@@ -1,7 +1,8 @@
-"""The same S3 workloads on three hosts and on one machine, each in turn.
+"""Compares a cluster of three hosts with a cluster on one machine, by running the same S3 workloads on both
+alternately.
 
-The hosts are network namespaces, so they share this machine's cores and disk, and talk TLS over its kernel. The clients
-run on the second host, whose member rarely leads.
+The hosts are network namespaces, so they share this machine's cores and drive, and their TLS connections go through its
+kernel. The clients run on the second host, whose member is rarely the leader.
 """
 
 import os
@@ -25,7 +26,11 @@ CLIENT_HOST = 2
 
 
 def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[tuple[Figure, Figure]]:
-    """Compare two new clusters in `folder`. Raises Refused (NoNamespaces), RuntimeError."""
+    """Compare a new three-host cluster with a new single-machine cluster, both in `folder`.
+
+    Raises Refused (NoNamespaces) if network namespaces are unavailable, and RuntimeError if a command or a request
+    fails.
+    """
     machine = LocalCluster.for_machine(folder / "machine")
     with connected_hosts(len(HOSTS)), three_hosts(folder) as hosts, entered(CLIENT_HOST), machine:
         stores = Store.of("three hosts", hosts[CLIENT_HOST].access()), Store.of("one machine", machine.access())
@@ -36,9 +41,9 @@ def run(folder: Path, *, seconds: float, say: Callable[[str], object]) -> list[t
 def three_hosts(
     folder: Path, disks: int = 1, options: Sequence[str] = (), source: Path | None = None, on: Sequence[int] = HOSTS
 ) -> Iterator[dict[int, LocalCluster]]:
-    """A cluster that is made as the manual says, with `disks` on each host and additional `options` of `trilith init`.
+    """Create and run a three-host cluster with the commands that the manual describes, and yield its hosts by number.
 
-    Raises RuntimeError.
+    Each host has `disks` disks. `options` are passed to `trilith init`. Raises RuntimeError if a command fails.
     """
     hosts = {host: LocalCluster(folder / f"host-{host}", source=source) for host in on}
 
@@ -64,7 +69,7 @@ def three_hosts(
             line = "host", "add", "--count", str(len(others)), "--dir", str(hosts[first].folder)
             program = sys.executable, "-P", "-m", "api.cli.main"
             env = os.environ | ({} if source is None else {"PYTHONPATH": str(source)})
-            # ourselves.
+            # The subprocess runs only Trilith's own command line, so its arguments are trusted.
             inviting = subprocess.Popen([*program, *line], stdout=PIPE, stderr=STDOUT, text=True, env=env)  # noqa: S603
         stop.enter_context(inviting)
         stop.callback(inviting.terminate)

@@ -1,12 +1,16 @@
-"""Members with a large database: how long they take to start, and what a snapshot costs concurrent commits.
+"""Measures how long members with a large database take to start, and how much a Raft snapshot slows concurrent commits.
 
-One state machine creates the database, and its file is copied to each member. Their journals begin after it and contain
-many small commands that no database has applied, so the first start is the slowest possible: two members at once. They
-keep their whole log while the third is missing, so both are killed and started again with the log applied. Then the
-third starts while they serve; then all, and one, with a truncated log.
+One state machine creates the database, and its file is copied to each member. Each journal starts after the database's
+last entry and contains many small unapplied commands (the tail). The members are then started in this order:
 
-Last, commits are timed alone, and while the leader creates and sends snapshots. Members are stopped with
-`kill -9`.
+* Two members start together and must apply the tail. This is the slowest possible start.
+* The same two are killed and restarted with the tail applied. They have kept their entire log, because the third member
+  is missing.
+* The third member starts while the other two serve requests.
+* All members restart, and then a single member, with a truncated log.
+
+Finally, commits are timed on their own, and while the leader creates and sends snapshots. Members are always stopped
+with `kill -9`.
 """
 
 import itertools
@@ -42,10 +46,10 @@ from metaraft.storage.database import Store
 from metaraft.storage.member_folder import open_journal, store_directory
 
 INLINE_BYTES = 4 * KIB
-"""Size of each object: the largest that is stored in the metadata by default."""
+"""The size of each object, which is the largest size that is stored in the metadata by default."""
 
 BATCH = 400
-"""Objects per log entry."""
+"""The number of objects in each log entry."""
 
 STARTED_S_MAX = 300.0
 TERM = 1
@@ -54,8 +58,11 @@ _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
 
 
 class Restart(msgspec.Struct, kw_only=True):
-    """A start of killed members: seconds until the first commit and until all logs are applied, terms, and highest
-    memory use."""
+    """The measurements of one restart of killed members.
+
+    `answered_s` is the time until the first commit, and `applied_s` the time until all logs are applied. `terms` is the
+    number of Raft terms used, and `resident_mib` the peak memory of a member.
+    """
 
     name: str
     answered_s: float
@@ -65,7 +72,10 @@ class Restart(msgspec.Struct, kw_only=True):
 
 
 class Report(msgspec.Struct, kw_only=True):
-    """All results. `ratio` is the p99 latency of commits during a snapshot divided by that without one."""
+    """The results of the large-database benchmark.
+
+    The `ratio` of a figure is the p99 commit latency during a snapshot divided by the p99 latency without a snapshot.
+    """
 
     database_mib: float
     rows: int
@@ -78,7 +88,7 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callable[[str], None]) -> Report:
-    """Create the cluster in `folder` and measure it. The processes are stopped; the folder is kept."""
+    """Create a cluster in `folder` and run the benchmark. Stops the processes afterwards, but keeps the folder."""
     roles = Roles(folder, Shape(members=3, chunkds=1))
     config = roles.config
     began = time.monotonic()
@@ -91,13 +101,13 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
     try:
         async with connected_to_members(config) as client:
             names = [member.name for member in config.member]
-            await _start(roles, client, report, "two, with the tail to be applied", names[:2], say)
-            await _start(roles, client, report, "two, with the tail applied", names[:2], say)
-            await _start(roles, client, report, "one, with the tail to be applied", names[2:], say)
-            await _start(roles, client, report, "all again", names, say)
+            await _start(roles, client, report, "two members, with unapplied log entries", names[:2], say)
+            await _start(roles, client, report, "two members, with the log already applied", names[:2], say)
+            await _start(roles, client, report, "third member, with unapplied log entries", names[2:], say)
+            await _start(roles, client, report, "all members, with a truncated log", names, say)
             leader = await leader_slot(client)
             followers = [member.name for member in config.member if member.slot != leader]
-            await _start(roles, client, report, "one", followers[:1], say)
+            await _start(roles, client, report, "one follower", followers[:1], say)
             await _time_snapshots(config, client, report, seconds, say)
     finally:
         await trio.to_thread.run_sync(roles.end)
@@ -108,7 +118,10 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
 
 
 def write_members(config: Config, size: int, tail: int, object_bytes: int = INLINE_BYTES) -> tuple[int, int, int]:
-    """Write all databases and journals. Returns size and rows of the database, and the number of unapplied entries."""
+    """Write the database and the journal of every member.
+
+    Returns the database's size in bytes, its number of rows, and the number of unapplied log entries.
+    """
     first, *others = config.member
     store = Store.open(store_directory(config, first), cluster_id=config.cluster_id, limits=config.limits)
     entries = _objects(object_bytes)
@@ -120,7 +133,7 @@ def write_members(config: Config, size: int, tail: int, object_bytes: int = INLI
     for other in others:
         shutil.copyfile(store_directory(config, first) / DATA_FILE, store_directory(config, other) / DATA_FILE)
         with (store_directory(config, other) / DATA_FILE).open("rb") as copy:
-            os.fsync(copy.fileno())  # else the first commits would wait for it
+            os.fsync(copy.fileno())  # otherwise the first commits would wait for this file to be flushed
     return (
         facts.used_bytes,
         facts.rows,
@@ -129,8 +142,11 @@ def write_members(config: Config, size: int, tail: int, object_bytes: int = INLI
 
 
 def _objects(size: int) -> Iterator[Entry]:
-    """Log entries that fill a database: a bucket, then objects with a row and a half each. Each entry advances state
-    time by one second, so that few results are kept."""
+    """Yield log entries that fill a database: first a bucket, then batches of objects.
+
+    Each object adds 1.5 rows on average. Each entry advances the state time by one second, so that few idempotency
+    results are retained.
+    """
     yield Entry(1, TERM, _batch(1, 1000, [CreateBucket("fill", "owner", Replicated(3))]))
     index = 1
     while True:
@@ -153,7 +169,10 @@ def _batch(index: int, time_ms: int, commands: Sequence[AnyCommand]) -> bytes:
 
 
 def _write_journal(config: Config, member: MemberConfig, applied: int, tail: int) -> int:
-    """Write `tail` bytes of small commands after the database, one per millisecond. Returns their number."""
+    """Write a journal with `tail` bytes of small commands after the index `applied`, and return the number of commands.
+
+    The commands' timestamps are one millisecond apart.
+    """
     journal = open_journal(config, member)
     journal.set_term(TERM, None)
     journal.reset(applied, TERM)
@@ -171,13 +190,13 @@ def _write_journal(config: Config, member: MemberConfig, applied: int, tail: int
     return index - applied
 
 
-# ---- starts
+# ---- member restarts
 
 
 async def _start(
     roles: Roles, client: MetaClient, report: Report, name: str, members: list[str], say: Callable[[str], None]
 ) -> None:
-    """Kill these members if they run, start them, and measure how long it takes."""
+    """Kill the given members if they are running, start them, and add the measured start times to `report`."""
     term = max((status.term for status in await client.status()), default=0) if report.restarts else TERM
     for member in members:
         if member in roles.processes:
@@ -209,7 +228,7 @@ def _all_applied(found: list[MemberStatus]) -> bool:
 
 
 async def leader_slot(client: MetaClient) -> int:
-    """The slot of the member that leads now."""
+    """Return the slot (Raft member number) of the current leader."""
     await client.commit(Touch(), deadline=trio.current_time() + 30)
     assert client.leader is not None
     return client.leader
@@ -223,7 +242,7 @@ async def _time_snapshots(
 ) -> None:
     def done(figure: Figure) -> None:
         if report.figures:
-            figure.ratio = f"p99 {figure.p99_ms / report.figures[0].p99_ms:.2f} of it alone"
+            figure.ratio = f"p99 is {figure.p99_ms / report.figures[0].p99_ms:.2f} times the p99 without a snapshot"
         report.figures.append(figure)
         say(msgspec.json.encode(figure).decode())
 
@@ -242,7 +261,7 @@ async def _time_snapshots(
 
 
 class SnapshotReader:
-    """Requests a snapshot from the leader, as a member that lags does, and counts the received bytes."""
+    """Downloads Raft snapshots from the leader, as a lagging member does, and counts the received bytes."""
 
     def __init__(self, config: Config, leader: int) -> None:
         target = next(member for member in config.member if member.slot == leader)

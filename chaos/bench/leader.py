@@ -1,8 +1,9 @@
-"""What requests cost the leader, whose one core all hosts share, and what the size of an object costs a range.
+"""Measures the leader's CPU time per request, and how the size of an object affects the cost of a range read.
 
-The hosts are network namespaces, and the clients run on a follower's host. A cost is the CPU time for one request, and
-includes the periodic work of that time. So it is too high on a busy machine. Two releases run at once and take turns,
-because the speed of a machine drifts. Each figure is the median of its rounds.
+The leader matters because it serves all hosts with one core. The hosts are network namespaces, and the clients run on a
+follower's host. The CPU time per request includes the periodic background work during the measurement, so it is too
+high on a busy machine. Two releases run concurrently and receive load alternately, because the speed of a machine
+drifts. Each figure is the median of its rounds.
 """
 
 import random
@@ -46,12 +47,23 @@ PARTS, PART_BYTES, RANGE_BYTES = 2560, 5 * MIB, 64 * KIB
 _COPIERS = 128
 _WAIT_S = 60.0
 
-_THREADS: dict[str, Callable[[list[float]], float]] = {"the leader's busiest thread": max, "all its threads": sum}
-"""The speed of the drive decides which thread applies the commands, and all threads share the interpreter's lock."""
+_THREADS: dict[str, Callable[[list[float]], float]] = {
+    "the leader's busiest thread": max,
+    "all of the leader's threads": sum,
+}
+"""The two ways to combine the CPU times of the leader's threads, by label: the maximum and the sum.
+
+Both are reported, because the drive's speed determines which thread applies the commands, and all threads share the
+GIL.
+"""
 
 
 def run(folder: Path, release: Path | None, seconds: float, say: Callable[[str], None]) -> None:
-    """Measure this program and the source tree `release`. Raises Refused (NoNamespaces), RuntimeError."""
+    """Run the benchmark on the current code, and on the source tree `release` if it is given.
+
+    Raises Refused (NoNamespaces) if network namespaces are unavailable, and RuntimeError if a request fails or the
+    leader changes.
+    """
     with connected_hosts(2 * len(HOSTS)), ExitStack() as stop:
         sites = [_Site(stop.enter_context(three_hosts(folder)))]
         if release:
@@ -63,14 +75,17 @@ def run(folder: Path, release: Path | None, seconds: float, say: Callable[[str],
             rounds = [[site.costs_ms(name, seconds) for site in sites] for _ in range(ROUNDS)]
             for where, combine in _THREADS.items():
                 own, *other = (median(map(combine, of_site)) for of_site in zip(*rounds, strict=True))
-                beside = f", {own / other[0]:.2f} of the release's {other[0]:.3f} ms" if other else ""
-                say(f"{name}: {own:.3f} ms in {where}{beside}")
+                beside = f", which is {own / other[0]:.2f} times the other release's {other[0]:.3f} ms" if other else ""
+                say(f"{name}: {own:.3f} ms of CPU time in {where}{beside}")
         ratio = sites[0].call(partial(_range_ratio, sites[0].follower.config, sites[0].servers, 2 * seconds))
-        say(f"{RANGE}: with {PARTS:,} parts, all servers take {ratio:.2f} times as long as with one")
+        say(
+            f"{RANGE}: on an object with {PARTS:,} parts, the servers need {ratio:.2f} times as much CPU time as on "
+            "an object with one part"
+        )
 
 
 class _Site:
-    """Three running hosts."""
+    """A running cluster of three hosts, with its leader's process and the follower host on which the clients run."""
 
     def __init__(self, hosts: dict[int, LocalCluster]) -> None:
         with entered(min(hosts)):
@@ -83,7 +98,8 @@ class _Site:
         self.servers = Servers(tuple(pid for cluster in hosts.values() for pid in Servers.of(cluster).pids))
 
     def call[T](self, work: Callable[[Target], Awaitable[T]]) -> T:
-        """Run clients on the follower's host. Raises RuntimeError."""
+        """Run `work` as a client on the follower's host, and return its result. Raises RuntimeError if the leader has
+        changed."""
 
         async def with_target() -> T:
             with closing(Target(self.follower.access(), s3=True)) as target:
@@ -96,7 +112,8 @@ class _Site:
         return result
 
     def costs_ms(self, name: str, seconds: float) -> list[float]:
-        """Run one round of a workload, and return its cost in each of the leader's threads."""
+        """Run one round of the named workload, and return the CPU milliseconds per request for each of the leader's
+        threads."""
 
         async def measure(target: Target) -> list[float]:
             if name == PAGE:
@@ -108,10 +125,10 @@ class _Site:
 
 
 def threads_ns(pid: int) -> Counter[str]:
-    """The CPU time of each thread so far (Linux, scheduler/sched-stats)."""
+    """Return the CPU time in nanoseconds that each thread of a process has used (Linux, scheduler/sched-stats)."""
     found = Counter[str]()
     for thread in Path(f"/proc/{pid}/task").iterdir():
-        with suppress(OSError):  # the thread has ended
+        with suppress(OSError):  # the thread may have exited
             found[thread.name] = int((thread / "schedstat").read_text().split()[0])
     return found
 
@@ -155,7 +172,9 @@ async def _range_ratio(config: Config, servers: Servers, seconds: float, target:
                 wanted = f"Range: bytes={first}-{first + RANGE_BYTES - 1}\r\n"
                 response = await connection.request("GET", target.path(key), headers=wanted, count_only=True)
                 if (response.status, response.size) != (206, RANGE_BYTES):
-                    raise RuntimeError(f"a range of {key} returned {response.status} and {response.size} bytes")
+                    raise RuntimeError(
+                        f"a range GET of {key} returned status {response.status} with {response.size} bytes"
+                    )
 
             return read
 
@@ -171,7 +190,10 @@ async def _range_ratio(config: Config, servers: Servers, seconds: float, target:
 
 
 async def _assemble(config: Config, bucket: str, key: str, source: str) -> None:
-    """Make an object of `PARTS` copies of another one. That goes directly to the metadata, because S3 reads each."""
+    """Create a multipart object from `PARTS` copies of the object `source`.
+
+    Sends the commands directly to the metadata members, because the S3 API would read each copied part.
+    """
 
     async def copy(first: int) -> None:
         for number in range(first, PARTS + 1, _COPIERS):

@@ -1,7 +1,9 @@
-"""Latency of listing pages in a bucket with very many keys, compared with the same pages of a small bucket.
+"""Measures the latency of listing pages in a bucket with very many keys, compared with the same pages of a small
+bucket.
 
-The keys are written directly to the metadata, many commands at once; the pages are requested over HTTP, as by S3
-clients. Both buckets are measured in turn, so that the ratio stays valid when the machine's speed changes.
+The keys are written directly to the metadata, with many concurrent commands. The pages are requested over HTTP, as an
+S3 client would. The two buckets are measured alternately, so that the ratio stays valid when the machine's speed
+changes.
 """
 
 import statistics
@@ -24,16 +26,18 @@ from metaraft.protocol.queries.buckets import GetBucket
 _LOADERS = 256
 _EMPTY_ETAG = "d41d8cd98f00b204e9800998ecf8427e"
 _FOLDERS = 10
-"""Keys are `FOLDER/NUMBER`: a page with a delimiter has this many common prefixes."""
+"""The number of folders over which the keys (`FOLDER/NUMBER`) are spread. A listing with a delimiter returns this many
+common prefixes."""
 
 
 def key_of(number: int, keys: int, folders: int = _FOLDERS) -> str:
-    """The key with this number: in order, spread over the folders."""
+    """Return the key with this number, out of `keys` keys that are spread evenly over the folders. Keys sort by their
+    numbers."""
     return f"{number * folders // keys}/{number:010d}"
 
 
 async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) -> None:
-    """Create a bucket with this many empty objects."""
+    """Create a bucket that contains `keys` empty objects."""
     async with connected_to_members(config) as client:
         await client.commit(
             CreateBucket(name=bucket, owner="root", scheme=Replicated(config.copies)), deadline=trio.current_time() + 30
@@ -43,7 +47,7 @@ async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) 
 
 
 async def write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str], tags: Mapping[str, str] = {}) -> None:
-    """Write empty objects directly to the metadata, many at once."""
+    """Write an empty object for each key directly to the metadata, with many concurrent commands."""
     async with trio.open_nursery() as loaders:
         for _ in range(_LOADERS):
             loaders.start_soon(_write_objects, client, bucket, keys, dict(tags))
@@ -59,7 +63,7 @@ async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]
 
 
 def pages(keys: int) -> dict[str, str]:
-    """The query of each kind of page, in a bucket of this many keys."""
+    """Return the query string for each kind of listing page, for a bucket with `keys` keys."""
     middle = quote(key_of(keys // 2, keys), safe="")
     return {
         "first page": "list-type=2&max-keys=1000",
@@ -69,7 +73,8 @@ def pages(keys: int) -> dict[str, str]:
 
 
 async def run(folder: Path, *, few: int, many: int, rounds: int, say: Callable[[str], None]) -> list[str]:
-    """Create both buckets in a new cluster in `folder`, and return a line with the medians of each kind of page."""
+    """Create a small and a large bucket in a new cluster in `folder`, and return one line of median latencies for each
+    kind of page."""
     cluster = LocalCluster(folder / "c")
     async with cluster.running():
         for bucket, keys in (("few", few), ("many", many)):

@@ -1,4 +1,5 @@
-"""Limits of this machine, measured in the same run as the product, so that results can be compared with them."""
+"""Measures the hardware limits of this machine, so that benchmark results from the same run can be compared with
+them."""
 
 import hashlib
 import os
@@ -21,11 +22,12 @@ from blake3 import blake3
 from cluster.limits import KIB, MIB
 
 SYNC_PAUSE_S = 0.01
-"""Between the writes of `slowest_sync_s`: they add little load, and miss little of a stall."""
+"""The pause between the writes of `slowest_sync_s`. It is long enough to add little load, and short enough to miss
+little of a stall."""
 
 
 class Machine(msgspec.Struct, kw_only=True):
-    """Limits of the machine, in milliseconds and MB/s (10^6 bytes)."""
+    """The measured hardware limits of the machine, in milliseconds and MB/s (10^6 bytes)."""
 
     cores: int
     fdatasync_4k_p50_ms: float
@@ -40,14 +42,17 @@ class Machine(msgspec.Struct, kw_only=True):
 
 
 def python_text() -> str:
-    """Names the Python that runs the cluster. Debian's does not report its optimization."""
+    """Describe the Python interpreter that runs the cluster, and whether it reports profile-guided optimization.
+
+    Debian's Python does not report its optimization.
+    """
     is_optimized = "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
     reports = "reports" if is_optimized else "does not report"
     return f"Python {platform.python_version()} in {sys.base_prefix}, which {reports} profile-guided optimization"
 
 
 def measure(folder: Path) -> Machine:
-    """Measure all limits in about ten seconds, with temporary files in `folder`."""
+    """Measure the machine's hardware limits, with temporary files in `folder`. Takes about ten seconds."""
     with tempfile.TemporaryDirectory(dir=folder, prefix=".machine-") as name:
         syncs = _fdatasync_times(Path(name, "journal"))
         writers = _three_writers(Path(name))
@@ -68,7 +73,10 @@ def measure(folder: Path) -> Machine:
 
 
 def slowest_sync_s(folder: Path, stop: threading.Event) -> float:
-    """The longest that the disk of `folder` keeps a writer of 4 KiB waiting, until `stop`. It writes at least once."""
+    """Repeatedly write and sync 4 KiB in `folder` until `stop` is set, and return the longest time that this took.
+
+    Writes at least once.
+    """
     slowest_s = 0.0
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
         while True:
@@ -81,7 +89,10 @@ def slowest_sync_s(folder: Path, stop: threading.Event) -> float:
 
 
 def loopback_exchanges_per_s(size: int, *, count: int) -> float:
-    """Requests of one byte with responses of `size` bytes per second, one at a time, between two threads over TCP."""
+    """Measure the round trips per second between two threads over loopback TCP.
+
+    Each request has one byte, each response has `size` bytes, and only one request is in flight.
+    """
     response, buffer = os.urandom(size), memoryview(bytearray(min(size, MIB)))
 
     def serve(server: socket.socket) -> None:
@@ -104,7 +115,7 @@ def loopback_exchanges_per_s(size: int, *, count: int) -> float:
             left = size
             while left:
                 if not (received := client.recv_into(buffer)):
-                    raise ConnectionError("the loopback connection has ended")
+                    raise ConnectionError("the loopback connection was closed before the response was complete")
                 left -= received
         return count / (time.perf_counter() - began)
 
@@ -115,7 +126,8 @@ def _rate(work: Callable[[], object], size: int) -> float:
 
 
 def _fdatasync_times(file: Path) -> list[float]:
-    """Sorted seconds of 300 appends of 4 KiB, each with fdatasync."""
+    """Append 4 KiB to a file 300 times, and return the sorted durations in seconds of the fdatasync after each
+    append."""
     times = []
     descriptor = os.open(file, os.O_CREAT | os.O_WRONLY)
     try:
@@ -130,7 +142,10 @@ def _fdatasync_times(file: Path) -> list[float]:
 
 
 def _three_writers(folder: Path) -> float:
-    """MB/s of content when three threads each write the same 256 MiB in fsynced files of 8 MiB."""
+    """Measure the write rate with three replicas, in MB/s of content.
+
+    Three threads each write the same 256 MiB, as fsynced files of 8 MiB.
+    """
     content = os.urandom(8 * MIB)
     files = 32
 

@@ -1,7 +1,7 @@
-"""What the mirrors of the metadata cost small PUTs.
+"""Measures how much metadata mirrors slow down small PUTs.
 
-Two clusters differ only in `mirror.enabled`. They take turns, so that the ratio stays valid when the machine's speed
-changes. All three members of a cluster write their mirrors to the same drive.
+Two clusters differ only in `mirror.enabled`. They receive load alternately, so that the ratio stays valid when the
+machine's speed changes. All three members of a cluster write their mirrors to the same drive.
 """
 
 import os
@@ -25,7 +25,10 @@ from metaraft.mirror.keeper import INTERVAL_S
 
 
 class Report(msgspec.Struct, kw_only=True):
-    """`time_ratio` is the median over the rounds of the time with mirrors to that without."""
+    """The PUT rates with and without mirrors.
+
+    `time_ratio` is the time of a round with mirrors divided by the time without them, as the median over all rounds.
+    """
 
     puts_per_s_with: int
     puts_per_s_without: int
@@ -33,9 +36,14 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 async def run(folder: Path, disks: Path, *, puts: int, rounds: int, say: Callable[[str], None]) -> Report:
-    """Measure new clusters in `folder`, with their disks in `disks`. Raises Refused (SameDrive)."""
+    """Compare two new clusters in `folder`, whose disks are in the folder `disks`.
+
+    Raises Refused (SameDrive) if both folders are on the same drive.
+    """
     if device_of(folder.parent) == device_of(disks.parent):
-        raise Refused("SameDrive", "--disks must be on another drive than --folder, or no mirror is written")
+        raise Refused(
+            "SameDrive", "--disks must be on a different drive from --folder, because otherwise no mirror is written"
+        )
     mirrored = await trio.to_thread.run_sync(partial(_create, folder / "a", disks / "a", is_mirrored=True))
     plain = await trio.to_thread.run_sync(partial(_create, folder / "b", disks / "b", is_mirrored=False))
     times: dict[LocalCluster, list[float]] = {mirrored: [], plain: []}
@@ -48,7 +56,7 @@ async def run(folder: Path, disks: Path, *, puts: int, rounds: int, say: Callabl
         for number in range(rounds):
             for cluster in (mirrored, plain) if number % 2 else (plain, mirrored):
                 times[cluster].append(await duration_s(_put(cluster, range(number * puts, (number + 1) * puts))))
-                await trio.sleep(INTERVAL_S)  # the last write to the mirrors must not slow the other cluster
+                await trio.sleep(INTERVAL_S)  # waits for the last mirror write, which would slow the other cluster
             say(f"{puts:,} PUTs: {times[mirrored][-1]:.2f} s with mirrors, {times[plain][-1]:.2f} s without")
     return Report(
         puts_per_s_with=int(puts / statistics.mean(times[mirrored])),

@@ -1,8 +1,10 @@
-"""What notifications cost and how fast they are: the delay of one event, the rate of a backlog, the time of a small PUT
-with and without a feed, and the steward's memory with a short and with a long backlog.
+"""Measures the speed and the cost of event notifications.
 
-The webhook runs in this process. Compared PUTs alternate, so that their ratio stays valid when the machine's speed
-changes.
+The measurements are the delay of a single event, the delivery rate of a backlog, the latency of a small PUT with and
+without a change feed, and the steward's memory with a short and with a long backlog.
+
+The webhook runs in this process. The PUTs with and without a feed alternate, so that their ratio stays valid when the
+machine's speed changes.
 """
 
 import statistics
@@ -32,7 +34,10 @@ _WAIT_S_MAX = 600.0
 
 
 class Report(msgspec.Struct, kw_only=True):
-    """Times are medians. `steward_mib` is the steward's private memory by the number of waiting events."""
+    """The results of the notification benchmark. All times are medians.
+
+    `steward_mib` maps the number of undelivered events to the steward's private memory.
+    """
 
     put_ms_without_feed: float
     put_ms_with_feed: float
@@ -44,7 +49,7 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 class _Arrivals:
-    """When each key's event arrived first."""
+    """Records the time at which the first event for each object key arrived at the webhook."""
 
     def __init__(self) -> None:
         self.times: dict[str, float] = {}
@@ -55,12 +60,12 @@ class _Arrivals:
 
     async def wait_for(self, count: int) -> None:
         with trio.fail_after(_WAIT_S_MAX):
-            while len(self.times) < count:  # noqa: ASYNC110 - the times are taken on arrival
+            while len(self.times) < count:  # noqa: ASYNC110 - polling does not affect the recorded arrival times
                 await trio.sleep(0.01)
 
 
 async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], None]) -> Report:
-    """Measure a new cluster in `folder`."""
+    """Run the notification benchmark on a new cluster in `folder`."""
     cluster, arrivals = LocalCluster(folder), _Arrivals()
     webhook = Webhook(arrivals.note)
     async with cluster.running(), connected(cluster.config) as (meta, _), trio.open_nursery() as nursery:
@@ -69,12 +74,12 @@ async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], N
         for bucket in ("plain", "fed", "notified"):
             await _put(client, f"/{bucket}", b"")
         await meta.commit(SwitchFeed("fed", on=True), deadline=trio.current_time() + 30)
-        say("small PUTs with and without a feed")
+        say("measuring small PUTs with and without a change feed")
         plain, fed = await _put_times(client, 10 * rounds)
-        say("single events")
+        say("measuring the delay of single events")
         await subscribe(Connection(cluster.access(operator=True)), "notified", webhook)
         delay_s = await _delay(client, arrivals, rounds)
-        say(f"a backlog of {backlog:,} events")
+        say(f"measuring a backlog of {backlog:,} events")
         arrivals.times.clear()
         webhook.is_down = True
         steward = cluster.pid("steward-1") or 0
@@ -83,7 +88,8 @@ async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], N
         await arrivals.wait_for(backlog)
         cpu_s = Servers((steward,)).cpu_s() - cpu_s
         nursery.cancel_scope.cancel()
-    times = sorted(arrivals.times.values())[backlog // 10 : -backlog // 10]  # without the backoff of failed events
+    # Drops the first and last 10 %, which include retry backoff.
+    times = sorted(arrivals.times.values())[backlog // 10 : -backlog // 10]
     return Report(
         put_ms_without_feed=round(1000 * plain, 2),
         put_ms_with_feed=round(1000 * fed, 2),
@@ -105,7 +111,7 @@ async def _put_times(client: Connection, rounds: int) -> tuple[float, float]:
 
 
 async def _delay(client: Connection, arrivals: _Arrivals, rounds: int) -> float:
-    """From the acknowledgement of a PUT to the arrival of its event, after a pause."""
+    """Return the median time from the acknowledgement of a PUT to the arrival of its event, on an idle cluster."""
     delays = []
     for key in range(rounds):
         await trio.sleep(_IDLE_S)

@@ -1,7 +1,7 @@
-"""Throughput with the usual number of clients, and with ten times as many.
+"""Measures throughput with the usual number of clients, and with ten times as many.
 
-More clients than the cluster can serve must not make it slower: it refuses what it cannot serve soon with 503, which
-clients retry after the time in the response. The leader must not change.
+Overload must not reduce the throughput. The cluster refuses the requests that it cannot serve soon with 503, and the
+clients retry them after the Retry-After time. The leader must not change.
 """
 
 import random
@@ -19,21 +19,22 @@ from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.harness.local_cluster import LocalCluster
 
 CLIENTS = 64
-"""The usual number: more do not raise the throughput (measured)."""
+"""The usual number of clients. In measurements, more clients did not raise the throughput."""
 
 FACTOR = 10
 
 
 class _Clients:
-    """Clients that retry as SDKs do. They count refusals, and connections that ended without a response."""
+    """Creates clients that retry like the AWS SDKs, and counts their refused requests and the connections that closed
+    without a response."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
-        self._stored: list[int] = []  # numbers of the objects that exist
+        self._stored: list[int] = []  # the numbers in the keys of the objects stored so far
         self.refused = self.broken = 0
 
     def make(self, _client: int, method: str) -> Operation:
-        """A client that stores new objects, or reads random ones."""
+        """Return the operation of one client, which stores a new object for PUT, or reads a random object for GET."""
         connection = Connection(self._access)
 
         async def request() -> None:
@@ -50,7 +51,8 @@ class _Clients:
         return request
 
     async def _send(self, connection: Connection, method: str, path: str, body: bytes) -> Response | None:
-        """The response; None if the request must be repeated, after the pause that the response demands."""
+        """Send a request once and return the response. If the request must be retried, wait for the retry delay and
+        return None."""
         try:
             response = await connection.request(method, path, body=body)
         except ConnectionFailed:
@@ -60,14 +62,14 @@ class _Clients:
         if response.status != 503:
             return response
         if b'"SlowDown"' not in response.body:
-            raise RuntimeError(f"{method} returned {response.body!r}")
+            raise RuntimeError(f"{method} returned a 503 other than SlowDown: {response.body!r}")
         self.refused += 1
         await trio.sleep(float(response.headers["retry-after"]) * random.uniform(1, 1.5))
         return None
 
 
 async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> None:
-    """Measure a new cluster in `folder`."""
+    """Run the overload benchmark for PUT and GET on a new cluster in `folder`."""
     cluster = LocalCluster(folder / "cluster")
     async with cluster.running():
         clients = _Clients(cluster.access())
@@ -76,7 +78,10 @@ async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> No
 
 
 async def _compare(cluster: LocalCluster, clients: _Clients, method: str, seconds: float) -> str:
-    """A line with the successful requests under both loads, and with what else the clients saw under the higher one."""
+    """Measure `method` under normal load and under overload, and return a summary line.
+
+    The line has both throughputs, and the latency, refusals, broken connections and elections under overload.
+    """
     term = cluster.status()["term"]
     make = partial(clients.make, method=method)
     usual = await timed(method, CLIENTS, SMALL_BYTES, seconds, make)

@@ -1,4 +1,5 @@
-"""Whether disk use, database and memory level off while 16 clients overwrite small objects at full speed."""
+"""Checks whether disk usage, database size and memory level off while 16 clients overwrite small objects at full
+speed."""
 
 import itertools
 from collections.abc import Callable, Sequence
@@ -21,16 +22,22 @@ HORIZON_S = 10.0
 SAMPLES = 120
 
 GROWTH_MAX = 1.01
-"""A size still grows if its peak and its median in the last third of the run both exceed this multiple of their values
-in the other thirds (a process begins with much memory, so a leak adds only a small share)."""
+"""The growth factor above which a size counts as still growing.
+
+Both the peak and the median in the last third of the run must exceed their values in the earlier thirds by this factor.
+The factor is small because a process starts with a lot of memory, so a leak adds only a small share.
+"""
 
 PEAK_GROWTH_MAX = 1.2
-"""It also still grows if its peak alone exceeds this multiple."""
+"""The growth factor above which a size counts as still growing because of its peak alone, whatever its median."""
 
 
 class Report(msgspec.Struct):
-    """`peaks_mib` has the peak of each size in each third of the run. `growing` names the sizes that have not levelled
-    off."""
+    """The results of the overwrite benchmark.
+
+    `peaks_mib` has the peak of each measured size in each third of the run. `growing` lists the sizes that have not
+    levelled off.
+    """
 
     puts_per_s: int
     peaks_mib: dict[str, list[float]]
@@ -63,7 +70,7 @@ async def run(folder: Path, seconds: float, say: Callable[[str], None]) -> Repor
 
 
 def judge(samples: Sequence[dict[str, int]], puts_per_s: int) -> Report:
-    """The report of samples in bytes, whose number is a multiple of three."""
+    """Build the report from samples of the sizes in bytes. The number of samples must be a multiple of three."""
     thirds = list(itertools.batched(samples, len(samples) // 3, strict=True))
     peaks = {name: [round(max(one[name] for one in third) / MIB, 1) for third in thirds] for name in samples[0]}
     growing = [name for name in peaks if _is_growing([[one[name] for one in third] for third in thirds])]

@@ -1,6 +1,7 @@
-"""How long it takes to replace a member that has a large database, and what a client notices meanwhile.
+"""Measures how long it takes to replace a member that has a large database, and the commit latency during the
+replacement.
 
-The members can run the source of another release, so that one run compares two releases.
+The members can run the source tree of another release, so that one run can compare two releases.
 """
 
 import shutil
@@ -24,11 +25,13 @@ from metaraft.storage.member_folder import prepare
 COMMIT_EVERY_S = 0.01
 
 WARM_UP_S = 3.0
-"""The leader learns how long commits usually take."""
+"""The time for which commits run before the replacement starts, so that the leader can measure the usual commit
+latency."""
 
 
 class Replaced(msgspec.Struct):
-    """The time from the command to the successor's vote, and the latency of the commits in that time."""
+    """The result of a member replacement: the time until the new member is a voter, and the commit latency during that
+    time."""
 
     rows: int
     seconds: float
@@ -39,9 +42,11 @@ class Replaced(msgspec.Struct):
 async def run(
     folder: Path, *, size: int, object_bytes: int, source: Path | None, say: Callable[[str], None]
 ) -> Replaced:
-    """Create a cluster in `folder`, and replace a follower. A commit that is refused ends the measurement."""
+    """Create a cluster in `folder`, replace a follower, and return the measurements. A refused commit aborts the
+    benchmark."""
     roles = Roles(folder, Shape(members=3, chunkds=1))
-    roles.configure(config := msgspec.structs.replace(roles.config, founding_level=1))  # which each release knows
+    # A feature level that every release supports.
+    roles.configure(config := msgspec.structs.replace(roles.config, founding_level=1))
     for member in config.member:
         shutil.rmtree(config.path(member.directory))
         prepare(config, member)

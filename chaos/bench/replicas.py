@@ -1,4 +1,5 @@
-"""Stores, counts and loses the replicas of a cluster in which each disk has every chunk."""
+"""Benchmark helpers that store objects, count replicas and replace a disk, in a cluster where every disk stores every
+chunk."""
 
 import shutil
 import subprocess
@@ -18,17 +19,17 @@ POLL_S = 0.1
 
 
 async def store_objects(target: Target, nodes: Nodes, sizes: Sequence[int]) -> list[str]:
-    """Store objects of one chunk each, and wait until all daemons have them. Returns their paths."""
+    """Store objects of one chunk each, wait until every chunk daemon has all of them, and return their URL paths."""
     paths = {target.path(target.new_key("chunked")): size for size in sizes}
     await for_each(target, paths, lambda connection, path: send(connection, "PUT", path, content(paths[path])))
     with trio.move_on_after(60):
         await wait_for_replicas(nodes, len(paths) * len(nodes.status()))
         return list(paths)
-    raise RuntimeError(f"{len(paths)} chunks have only {await count_replicas(nodes)} replicas")
+    raise RuntimeError(f"only {await count_replicas(nodes)} replicas of {len(paths)} chunks were stored within 60 s")
 
 
 async def replace_disk(roles: Roles) -> None:
-    """Give the first daemon an empty disk, as docs/disks.md describes."""
+    """Replace the disk of the first chunk daemon with an empty disk, as docs/disks.md describes."""
     node = roles.config.chunkd[0]
     directory = roles.config.path(node.directory)
     await trio.to_thread.run_sync(roles.stop, node.name)
@@ -43,11 +44,11 @@ async def replace_disk(roles: Roles) -> None:
 
 
 async def count_replicas(nodes: Nodes) -> int:
-    """The number of replicas that all daemons have now."""
+    """Return the total number of replicas on all running chunk daemons."""
     return sum([(await node.status(deadline=trio.current_time() + 30)).chunks for node in nodes.up()])
 
 
 async def wait_for_replicas(nodes: Nodes, count: int) -> None:
-    """Wait until the daemons have exactly `count` replicas."""
-    while await count_replicas(nodes) != count:  # noqa: ASYNC110 - other processes change it
+    """Wait until the chunk daemons store exactly `count` replicas in total."""
+    while await count_replicas(nodes) != count:  # noqa: ASYNC110 - polls the state of other processes
         await trio.sleep(POLL_S)

@@ -1,11 +1,12 @@
-"""What a command costs three members that always have many commands in flight.
+"""Measures the CPU time per metadata command on three members that always have many commands in flight.
 
-With few commands in an entry, the cost of the entry hides the cost of a command. So the commands go directly to the
-members, over TLS. Each release runs two clusters. The members of the second cluster treat their database as cold
-although all its pages are cached, which shows what the cold path itself costs (`metaraft.rows.cold_pages`).
+With few commands in a log entry, the cost of the entry hides the cost of a command. The commands are therefore sent
+directly to the members, over TLS. Each release runs two clusters. The members of the second cluster treat their
+database as cold although all its pages are cached, which shows the overhead of the cold code path itself
+(`metaraft.rows.cold_pages`).
 
-All clusters get the same commands, so their databases are equally large. The clusters take turns in a shuffled order,
-because the speed of a machine drifts. Each figure is the median of its rounds.
+All clusters receive the same commands, so their databases are equally large. The clusters are measured one at a time in
+a shuffled order, because the speed of a machine drifts. Each figure is the median of its rounds.
 """
 
 import sys
@@ -36,16 +37,18 @@ from metaraft.protocol.model import Checksum, ChunkRef, Disk, Part, Parts, Repli
 
 IN_FLIGHT = 256
 WORKLOADS = ("put", "overwrite", "delete", "versioned-put")
-"""`versioned-put` adds a second version to each key of a bucket with versioning and lifecycle rules."""
+"""The names of the workloads. `versioned-put` adds a second version to each key in a bucket with versioning and
+lifecycle rules."""
 
-_LEVEL = 5  # the first level with all that these commands use
+_LEVEL = 5  # the lowest feature level that supports all commands of this benchmark
 _OBJECT_BYTES = 64 * KIB
 _OWNER = "0" * 64
 _BUCKET_IDS = {"plain": 1, "versioned": 2}
 _SCHEME = Replicated(3)
 _DISKS = [Disk(bytes([number]) * 16, f"disk-{number}", f"zone-{number}", 1) for number in (1, 2, 3)]
 _WAIT_S = 120.0
-_PATIENT = Timings(election_timeout_min_s=3, election_timeout_max_s=6, leader_fallback_s=6)  # for a busy machine
+# Long timeouts avoid elections on a busy machine.
+_PATIENT = Timings(election_timeout_min_s=3, election_timeout_max_s=6, leader_fallback_s=6)
 
 _ON_ONE_PATH = """
 import runpy, sys
@@ -54,12 +57,15 @@ ColdPages.has_faults = sys.argv[1] == "cold"
 del sys.argv[: sys.argv.index("-m") + 1]
 runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 """
-"""Its arguments are `warm` or `cold`, and the command line of a member. The warm path is fixed too, because a single
-slow page fault on a busy machine would move a member to the cold path."""
+"""A Python script that runs a member with its database code path fixed to warm or cold.
+
+Its arguments are `warm` or `cold`, followed by the member's command line. The warm path must be forced too, because a
+single slow page fault on a busy machine would switch a member to the cold path.
+"""
 
 
 class Cost(msgspec.Struct, frozen=True):
-    """The CPU time for one command in each round, in all threads of the leader and of one follower."""
+    """The CPU time per command in each round, summed over all threads, for the leader and for one follower."""
 
     workload: str
     is_release: bool
@@ -68,13 +74,16 @@ class Cost(msgspec.Struct, frozen=True):
     follower_us: list[float] = []
 
     def ratio_to(self, other: "Cost") -> float:
-        """The median over the rounds of the leader's time, divided by the time of the other leader."""
+        """Return the ratio of this leader's CPU time to the leader's CPU time in `other`, as the median over all
+        rounds."""
         return median(own / others for own, others in zip(self.leader_us, other.leader_us, strict=True))
 
 
 def run(folder: Path, release: Path | None, workloads: Sequence[str], rounds: int, count: int) -> list[Cost]:
-    """Measure this program and the source tree `release`, with `count` commands in a round. Raises RuntimeError if a
-    member does not start or the leader changes, and the errors of `MetaClient.commit`."""
+    """Run the benchmark on the current code and on the source tree `release`, with `count` commands per round.
+
+    Raises RuntimeError if a member does not start or the leader changes. The errors of `MetaClient.commit` propagate.
+    """
     with ExitStack() as stop:
         sites = [_Site(folder, source, is_cold) for source in {None: 0, release: 0} for is_cold in (False, True)]
         for site in sites:
@@ -84,7 +93,8 @@ def run(folder: Path, release: Path | None, workloads: Sequence[str], rounds: in
 
 
 def puts(bucket: str, keys: Iterable[str], random: Random) -> list[AnyCommand]:
-    """A command for each key that writes an object with one new chunk, as the API does."""
+    """Return a PutObject command for each key. Each command writes an object with one new chunk, as an API process
+    would."""
 
     def put(key: str) -> PutObject:
         chunk_id, md5 = random.randbytes(32), random.randbytes(16)
@@ -106,7 +116,7 @@ def puts(bucket: str, keys: Iterable[str], random: Random) -> list[AnyCommand]:
 
 
 def first_commands() -> Iterator[AnyCommand]:
-    """The commands that create the disks and the buckets."""
+    """Yield the commands that register the disks and create the buckets."""
     yield from map(RegisterDisk, _DISKS)
     yield from (CreateBucket(name, _OWNER, _SCHEME) for name in _BUCKET_IDS)
     yield SetVersioning("versioned", "enabled")
@@ -114,7 +124,8 @@ def first_commands() -> Iterator[AnyCommand]:
 
 
 def _round(workload: str, count: int, random: Random) -> tuple[list[AnyCommand], list[AnyCommand]]:
-    """The commands that prepare a round, and the commands that are measured."""
+    """Return two lists for one round of a workload: the commands that prepare the round, and the commands to
+    measure."""
     keys = [random.randbytes(31).hex() for _ in range(count)]
     bucket = "versioned" if workload == "versioned-put" else "plain"
     before = [] if workload == "put" else puts(bucket, keys, random)
@@ -122,7 +133,7 @@ def _round(workload: str, count: int, random: Random) -> tuple[list[AnyCommand],
 
 
 class _Site:
-    """The three members of one cluster. Its other roles do not run."""
+    """A benchmark cluster in which only the three metadata members run."""
 
     client: MetaClient
 
@@ -144,7 +155,7 @@ class _Site:
             self.roles.wait_ready(member.name)
 
     async def commit(self, commands: Iterable[AnyCommand], in_flight: int = IN_FLIGHT) -> None:
-        """Returns when all members have applied the commands."""
+        """Commit the commands with `in_flight` concurrent requests, and wait until all members have applied them."""
         waiting = iter(commands)
 
         async def send() -> None:
@@ -162,7 +173,8 @@ class _Site:
                 await trio.sleep(0.1)
 
     async def measure(self, commands: Sequence[AnyCommand], cost: Cost) -> None:
-        """Add a round to `cost`."""
+        """Commit the commands as one round, and append the leader's and the followers' CPU time per command to
+        `cost`."""
         leader = await leader_slot(self.client)
         pids = {member.slot: self.roles.processes[member.name].pid for member in self.roles.config.member}
         before = {slot: threads_ns(pid) for slot, pid in pids.items()}

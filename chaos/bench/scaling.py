@@ -1,5 +1,7 @@
-"""How throughput, CPU time and memory change with the number of keys, chunk daemons and API processes, and with the
-size of objects. All requests use S3, and each step has newly started processes.
+"""Measures how throughput, CPU time and memory change with the number of keys, chunk daemons and API processes, and
+with the object size.
+
+All requests use the S3 API. The processes are restarted for each step.
 """
 
 import math
@@ -45,12 +47,15 @@ from cluster.text import human_bytes
 PART_BYTES_MAX = GIB
 
 TIMEOUT_S = 7200.0
-"""Of one request: enough to read 50 GiB at 8 MB/s."""
+"""The timeout of one request. It is long enough to read 50 GiB at 8 MB/s."""
 
 
 class Row(msgspec.Struct, kw_only=True):
-    """One workload at one step, with objects of `size` bytes. `private_mib`: the highest private memory of all servers
-    together. A step that was skipped has no figure, and the reason in `note`."""
+    """The result of one workload at one step of a dimension, with objects of `size` bytes.
+
+    `private_mib` is the peak private memory of all server processes together. A skipped step has no `figure`, and
+    `note` gives the reason.
+    """
 
     step: int
     size: int
@@ -61,17 +66,20 @@ class Row(msgspec.Struct, kw_only=True):
 
 @dataclass(frozen=True)
 class Scaling:
-    """Measures in `folder`, each workload for `seconds`, and passes each row to `done`. Methods raise RuntimeError for
-    a request that fails."""
+    """Runs the scaling benchmarks in `folder`, each workload for `seconds`, and passes each result to `done`.
+
+    The methods raise RuntimeError if a request fails.
+    """
 
     folder: Path
     seconds: float
     done: Callable[[Row], None]
 
     async def keys(self, steps: Sequence[int]) -> None:
-        """One bucket with this many keys. Reads come first, because PUTs add keys.
+        """Measure a bucket with each number of keys in `steps`. The reads run first, because PUTs add keys.
 
-        A member scrubs its rows after each start, with a twentieth of a core: in large steps that is measured too.
+        After each start, a member scrubs its rows with 5 % of a core. With many keys, this scrub is part of the
+        measured CPU time.
         """
         with self._new_cluster(Shape()) as roles:
             load = await BulkLoad.begin(roles)
@@ -87,22 +95,24 @@ class Scaling:
                         note = ""
 
     async def daemons(self, steps: Sequence[int], size: int) -> None:
-        """Large objects on this many chunk daemons."""
+        """Measure PUT and GET of large objects with each number of chunk daemons in `steps`."""
         for count in steps:
             await self._put_and_get(count, Shape(chunkds=count), 8, size)
 
     async def apis(self, steps: Sequence[int]) -> None:
-        """Small objects through this many API processes, which share a port."""
+        """Measure PUT and GET of small objects with each number of API processes in `steps`. The processes share one
+        port."""
         for count in steps:
             await self._put_and_get(count, Shape(apis=count), 64, SMALL_BYTES)
 
     async def sizes(self, steps: Sequence[int], multipart_above: int) -> None:
-        """One client writes objects of each size, at least one, and reads them back."""
+        """Measure one client that writes and then reads objects of each size in `steps`. It writes at least one object
+        per size."""
         for size in steps:
             total, _, free = shutil.disk_usage(self.folder)
             copies = next((copies for copies in (3, 1) if fits(copies * size, total, free)), None)
             if copies is None:
-                note = f"skipped: one copy would leave the disk nearly full; {human_bytes(free)} are free"
+                note = f"skipped: even one copy would leave the disk nearly full; {human_bytes(free)} are free"
                 self.done(Row(step=size, size=size, note=note))
                 continue
             with self._new_cluster(Shape()) as roles:
@@ -111,7 +121,7 @@ class Scaling:
 
     @contextmanager
     def _new_cluster(self, shape: Shape) -> Iterator[Roles]:
-        """A cluster that is not started yet, and is deleted after the context."""
+        """Yield a new cluster that is not started yet, and delete its folder when the context exits."""
         with TemporaryDirectory(dir=self.folder, prefix="") as name:
             yield Roles(Path(name), shape)
 
@@ -158,14 +168,17 @@ class Scaling:
             total, _, free = shutil.disk_usage(self.folder)
             return fits(copies * size, total, free)
 
-        note = "" if copies == 3 else "one copy: three do not fit on the disk"
+        note = "" if copies == 3 else "one copy: three copies do not fit on the disk"
         name = "multipart" if size > multipart_above else "PUT"
         await self._row(servers, size, size, note, timed_whole(name, size, self.seconds, [write], servers, has_room))
         await self._row(servers, size, size, note, timed_whole("GET", size, self.seconds, [read], servers))
 
 
 def fits(size: int, total_bytes: int, free_bytes: int) -> bool:
-    """Whether this many bytes of replicas leave a disk short of nearly full, with 1 % for checksums and metadata."""
+    """Return whether `size` more bytes of replicas fit on a disk without making it nearly full.
+
+    Adds 1 % for checksums and metadata.
+    """
     return not Limits().is_nearly_full(total_bytes, free_bytes - math.ceil(size * 1.01))
 
 
@@ -176,10 +189,11 @@ async def _serving(roles: Roles) -> AsyncIterator[Target]:
             yield target
 
 
-# ---- requests at a random place among the loaded keys
+# ---- requests at a random position among the loaded keys
 
 type _Request = Callable[[Target, Connection, int], Awaitable[None]]
-"""Its last argument is the number of loaded keys."""
+"""A function that sends one request. Its arguments are the target bucket, a connection and the number of loaded
+keys."""
 
 
 def _at_random(target: Target, keys: int, request: _Request) -> MakeClient:
@@ -196,7 +210,9 @@ async def _list_page(target: Target, connection: Connection, keys: int) -> None:
     after = quote(loaded_key(first - 1), safe="") if first else ""
     page = await send(connection, "GET", f"/{target.bucket}?list-type=2&start-after={after}")
     if f"<KeyCount>{expected}</KeyCount>".encode() not in page.body:
-        raise RuntimeError(f"the page after {after!r} does not have {expected} keys")
+        raise RuntimeError(
+            f"the listing page that starts after {after!r} does not contain the expected {expected} keys"
+        )
 
 
 async def _put_between(target: Target, connection: Connection, keys: int) -> None:

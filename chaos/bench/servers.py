@@ -1,4 +1,4 @@
-"""CPU time and memory of the processes of a cluster, read from /proc."""
+"""Reads the CPU time and the memory of a cluster's processes from /proc."""
 
 import os
 from collections.abc import AsyncIterator
@@ -13,48 +13,53 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles, private_bytes
 
 SAMPLE_S = 0.05
-"""Interval of the samples of memory: the kernel keeps no peak that leaves out mapped files."""
+"""The interval between memory samples. Sampling is necessary because the kernel records no peak that excludes mapped
+files."""
 
 
 @dataclass
 class Peak:
-    """The highest sample so far."""
+    """The highest memory usage sampled so far."""
 
     private_bytes: int = 0
 
 
 @dataclass(frozen=True)
 class Servers:
-    """Members, chunk daemons, API processes and stewards. Methods raise OSError if one of them has ended."""
+    """A set of server processes, such as members, chunk daemons, API processes and stewards.
+
+    The methods raise OSError if one of the processes has exited.
+    """
 
     pids: tuple[int, ...]
 
     @classmethod
     def of(cls, cluster: LocalCluster | Roles) -> Self:
-        """The processes of a running cluster."""
+        """Return the server processes of a running cluster."""
         if isinstance(cluster, Roles):
             return cls(tuple(process.pid for process in cluster.processes.values()))
         return cls(tuple(pid for node in cluster.config.nodes if (pid := cluster.pid(node.name)) is not None))
 
     @classmethod
     def with_children(cls, pids: list[int | None]) -> Self:
-        """These processes, and the extra API processes that they have started."""
+        """Return the processes `pids` together with the extra API processes that they have started."""
         found = [*filter(None, pids)]
         for folder in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):  # the process has ended
+            with suppress(OSError):  # the process may have exited
                 parent = int((folder / "stat").read_bytes().rpartition(b")")[2].split()[1])
                 if parent in pids and b"--extra" in (folder / "cmdline").read_bytes():
                     found.append(int(folder.name))
         return cls(tuple(found))
 
     def cpu_s(self) -> float:
-        """The CPU time of all and of their ended children so far (proc_pid_stat(5): utime to cstime)."""
+        """Return the total CPU time of the processes and their exited children (utime to cstime in
+        proc_pid_stat(5))."""
         stats = (Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split() for pid in self.pids)
         return sum(int(ticks) for fields in stats for ticks in fields[11:15]) / os.sysconf("SC_CLK_TCK")
 
     @asynccontextmanager
     async def memory_peak(self) -> AsyncIterator[Peak]:
-        """Sample the sum of their private memory during the context."""
+        """Track the peak of the processes' total private memory while the context is active."""
         peak = Peak()
 
         async def sample() -> None:

@@ -1,7 +1,9 @@
-"""What snapshots cost, and how fast a bucket comes back after all its objects were overwritten and deleted.
+"""Measures the cost of bucket snapshots, and how fast a bucket is restored after all its objects were overwritten and
+deleted.
 
-rclone reads the snapshot and the restored bucket, and the MD5 of each object must be that of the first upload. Compared
-writes and listings alternate between two buckets, so that their ratio stays valid when the machine's speed changes.
+rclone reads the snapshot and the restored bucket, and the MD5 of each object must match the original upload. Writes and
+listings alternate between a bucket with snapshots and a bucket without, so that their ratio stays valid when the
+machine's speed changes.
 """
 
 import base64
@@ -33,9 +35,13 @@ _WAIT_S_MAX = 3600.0
 
 
 class Report(msgspec.Struct, kw_only=True):
-    """`chunks_held` counts the replicas on all disks while only the snapshot has the objects, and `chunks_left` after
-    its removal. The ratios compare times in a bucket with ten snapshots, of which each holds all keys, with those in a
-    bucket without any. `put_ms_during_restore` is the median of a client that writes to another bucket meanwhile."""
+    """The results of the snapshot benchmark.
+
+    `chunks_held` is the number of replicas on all disks while only the snapshot references the objects, and
+    `chunks_left` is that number after the snapshot is deleted. The ratios divide the times in a bucket with ten
+    snapshots, each of which contains all keys, by the times in a bucket without snapshots. `put_ms_during_restore` is
+    the median latency of a client that writes to another bucket during the restore.
+    """
 
     objects: int
     snapshot_ms: float
@@ -57,7 +63,7 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], None]) -> Report:
-    """Measure a new cluster in `folder`. Needs rclone."""
+    """Run the snapshot benchmark on a new cluster in `folder`. Needs rclone."""
     cluster = LocalCluster(folder)
     ports = ("--apis", "1", "--port", "0", "--admin-port", "0")
     await trio.to_thread.run_sync(partial(cluster.command, "init", str(folder), *ports, env=os.environ | NO_STATE))
@@ -68,7 +74,7 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
         say(f"writing {objects:,} objects")
         sums = await bench.put(bucket, keys)
         snapshot_s, alias = await bench.snapshot(bucket, "good")
-        say("overwriting and deleting them")
+        say("overwriting and deleting the objects")
         await bench.put(bucket, keys, size=_SPOILED_BYTES)
         await bench.delete(bucket, keys)
         say("reading the snapshot with rclone")
@@ -84,7 +90,7 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
         space_back_s = await duration_s(bench.free(bucket))
         chunks_left = await bench.chunks()
         checked = await trio.to_thread.run_sync(partial(cluster.command, "check", str(folder), check=False))
-        say(f"writes and listings with {SNAPSHOTS} snapshots")
+        say(f"measuring writes and listings in a bucket with {SNAPSHOTS} snapshots")
         write_ratio, listing_ratio = await bench.ratios(min(objects, _COMPARED_KEYS))
     return Report(
         objects=objects,
@@ -104,7 +110,10 @@ async def run(folder: Path, *, objects: int, size: int, say: Callable[[str], Non
 
 
 async def _send(connection: Connection, method: str, path: str, body: bytes = b"", headers: str = "") -> Response:
-    """A request that must succeed. A 503 is retried, so that one stall does not end a long run. Raises RuntimeError."""
+    """Send a request that must succeed, and return the response.
+
+    A 503 is retried, so that one stall does not abort a long run. Raises RuntimeError if the request fails.
+    """
     headers += f"Idempotency-Key: {os.urandom(8).hex()}\r\n" if path.startswith("/buckets/") else ""
     attempt = 1
     while (response := await connection.request(method, path, body=body, headers=headers)).status == 503:
@@ -117,7 +126,7 @@ async def _send(connection: Connection, method: str, path: str, body: bytes = b"
 
 
 class _Bench:
-    """The steps of the benchmark. Objects go by S3, and all else by the REST API."""
+    """The steps of the snapshot benchmark. Object requests use the S3 API, and all other requests use the REST API."""
 
     def __init__(self, cluster: LocalCluster, size: int) -> None:
         self._cluster = cluster
@@ -125,7 +134,7 @@ class _Bench:
         self._access = cluster.access()
 
     async def _call(self, method: str, path: str, body: object = None) -> Any:
-        connection = Connection(self._access)  # the server would close one that is idle during a long step
+        connection = Connection(self._access)  # a new connection, because the server closes idle ones during long steps
         response = await _send(connection, method, path, b"" if body is None else msgspec.json.encode(body))
         connection.close_nowait()
         return msgspec.json.decode(response.body or b"null")
@@ -135,12 +144,12 @@ class _Bench:
         return Target(self._cluster.access(), name, s3=True)
 
     async def put(self, bucket: Target, keys: Iterable[str], size: int = 0) -> dict[str, str]:
-        """Write new content to each key, and return its MD5."""
+        """Write new content to each key, and return the MD5 of the content by key."""
         sums: dict[str, str] = {}
 
         async def put(connection: Connection, key: str) -> None:
             body = content(size or self._size)
-            assert isinstance(body, bytes), "the objects are small"
+            assert isinstance(body, bytes), "the benchmark's objects must be small enough to be generated in one piece"
             sums[key] = hashlib.md5(body, usedforsecurity=False).hexdigest()
             await _send(connection, "PUT", bucket.path(key), body)
 
@@ -157,13 +166,13 @@ class _Bench:
         bucket.close()
 
     async def snapshot(self, bucket: Target, label: str) -> tuple[float, str]:
-        """Take a snapshot. Returns the time of the request, and the alias."""
+        """Create a bucket snapshot, and return the request's duration in seconds and the snapshot's bucket alias."""
         began = trio.current_time()
         taken = await self._call("POST", f"/buckets/{bucket.bucket}/snapshots", {"label": label})
         return trio.current_time() - began, taken["alias"]
 
     async def sums(self, bucket: str) -> dict[str, str]:
-        """The MD5 of the content that rclone downloads for each key."""
+        """Download all objects of a bucket with rclone, and return their MD5 by key."""
         access = self._cluster.access()
         remote = {"TYPE": "s3", "PROVIDER": "Other", "ENDPOINT": access.endpoint}
         remote |= {"ACCESS_KEY_ID": access.access_key, "SECRET_ACCESS_KEY": access.secret_key}
@@ -174,7 +183,11 @@ class _Bench:
         return {key: digest for digest, key in map(str.split, listed.splitlines())}
 
     async def restore(self, bucket: Target, label: str, objects: int) -> tuple[float, float, float]:
-        """Returns the time of the restore, and that of a small PUT before and during it."""
+        """Restore the bucket to the snapshot `label`.
+
+        Returns the duration of the restore, and the median latency of a small PUT before and during the restore, in
+        seconds.
+        """
         writer, jobs = Connection(self._cluster.access(), s3=True), f"/buckets/{bucket.bucket}/jobs"
 
         async def write() -> float:
@@ -189,7 +202,7 @@ class _Bench:
                 during.append(await write())
                 job = await self._call("GET", f"{jobs}/{job['id']}")
         if job["counts"]["created"] != objects:
-            raise RuntimeError(f"the restore ended as {job}")
+            raise RuntimeError(f"the restore job did not recreate all objects: {job}")
         return trio.current_time() - began, statistics.median(before), statistics.median(during)
 
     async def chunks(self) -> int:
@@ -197,7 +210,8 @@ class _Bench:
         return sum(disk["chunks"] for disk in status["chunkds"])
 
     async def collected(self, expected: int) -> int:
-        """The number of replicas, once it is down to `expected`, or has not changed for `_SETTLED_S`."""
+        """Wait until the number of replicas falls to `expected` or stays unchanged for `_SETTLED_S` seconds, and return
+        that number."""
         counts = [await self.chunks()]
         while counts[-1] > expected and counts[-_SETTLED_S:].count(counts[-1]) < _SETTLED_S:
             await trio.sleep(1)
@@ -205,16 +219,19 @@ class _Bench:
         return counts[-1]
 
     async def free(self, bucket: Target) -> None:
-        """Remove all snapshots, and wait for the garbage collection."""
+        """Delete all snapshots of the bucket, and wait until garbage collection has deleted all chunks."""
         path = f"/buckets/{bucket.bucket}/snapshots"
         for snapshot in (await self._call("GET", path))["snapshots"]:
             await self._call("DELETE", f"{path}/{snapshot['label']}")
-        with trio.move_on_after(_WAIT_S_MAX):  # the count stands still for minutes, until all references are removed
-            while await self.chunks():  # noqa: ASYNC110 - another process changes it
+        with trio.move_on_after(_WAIT_S_MAX):  # no chunk is deleted for minutes, until all references are removed
+            while await self.chunks():  # noqa: ASYNC110 - polls the state of other processes
                 await trio.sleep(1)
 
     async def ratios(self, count: int) -> tuple[float, float]:
-        """The ratios of writes and of listings. Each timed write replaces a version that a snapshot must keep."""
+        """Return how many times longer writes and listings take in a bucket with snapshots than in a bucket without.
+
+        Each timed write replaces a version that a snapshot must keep.
+        """
         plain, kept = await self.new_bucket("plain"), await self.new_bucket("kept")
         keys, writes = [f"{number:08d}" for number in range(count)], []
         for number in range(2 * SNAPSHOTS):
@@ -235,6 +252,9 @@ class _Bench:
 
 
 async def _ratio(act: Callable[[Target], Awaitable[object]], plain: Target, kept: Target, turn: int) -> float:
-    """The time of `act` in `kept` over that in `plain`. Which of them is first alternates with `turn`."""
+    """Return the duration of `act` on the bucket `kept` divided by its duration on the bucket `plain`.
+
+    The order of the two calls alternates with `turn`.
+    """
     took = {one.bucket: await duration_s(act(one)) for one in ((plain, kept) if turn % 2 else (kept, plain))}
     return took[kept.bucket] / took[plain.bucket]

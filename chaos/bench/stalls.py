@@ -1,8 +1,9 @@
-"""Latency of small S3 requests while background work runs: garbage collection, a snapshot, or the repair of a disk.
+"""Measures the latency of small S3 requests during background work: garbage collection, a Raft snapshot, or the repair
+of a disk.
 
-Each scenario has a new cluster. It prepares its work with the steward paused, so that none of it is done early. The
-clients then start, and alternate PUT and GET: a stall of either stops them all. Only the period from the start of the
-work to its end is evaluated.
+Each scenario uses a new cluster, and prepares its work while the steward is paused, so that no work is done early. The
+clients then start and alternate PUT and GET, so a stall of either method blocks all clients. Only the period from the
+start to the end of the work is evaluated.
 """
 
 import gc
@@ -34,15 +35,19 @@ from metaraft.protocol.queries.chunks import GetSpace
 CLIENTS = 16
 
 HORIZON_S = 1.0
-"""`timings.horizon_s` during garbage collection. The collector waits about as long before it deletes chunks."""
+"""The value of `timings.horizon_s` in the garbage collection scenario. The collector waits about this long before it
+deletes chunks."""
 
 WORK_S_MAX = 900.0
-"""Work that takes longer has failed."""
+"""The timeout for the background work of a scenario."""
 
 
 @dataclass(frozen=True)
 class Sizes:
-    """`seconds`: length of the scenario without work; the clients of all warm up for a quarter of it."""
+    """The amount of work in each scenario.
+
+    `seconds` is the duration of the idle scenario. In every scenario, the clients warm up for a quarter of that time.
+    """
 
     seconds: float
     garbage_objects: int
@@ -51,7 +56,7 @@ class Sizes:
 
 
 class Request(NamedTuple):
-    """A request that succeeded, with its times on trio's clock."""
+    """A successful request, with its start and end time on trio's clock."""
 
     method: str
     began: float
@@ -59,7 +64,7 @@ class Request(NamedTuple):
 
 
 class Work(NamedTuple):
-    """Background work that is complete: its times on trio's clock, and how much it did."""
+    """A completed run of background work: its start and end time on trio's clock, and the amount of work done."""
 
     began: float
     ended: float
@@ -68,8 +73,11 @@ class Work(NamedTuple):
 
 
 class Stall(msgspec.Struct, kw_only=True):
-    """The requests during one kind of work. `gap_ms`: the longest time in which none ended. `disk_ms`: the
-    longest that a plain writer on the same disk waited meanwhile."""
+    """The request latencies during one kind of background work.
+
+    `gap_ms` is the longest time in which no request completed. `disk_ms` is the slowest sync of a separate test file on
+    the same drive during the work.
+    """
 
     figure: Figure
     put_p99_ms: float
@@ -84,11 +92,13 @@ class Stall(msgspec.Struct, kw_only=True):
 
 type DoWork = Callable[[], Awaitable[Work]]
 type Scenario = Callable[[Roles, Sizes], AbstractAsyncContextManager[DoWork]]
-"""Starts the cluster and prepares the work, of which nothing is done before the call."""
+"""A context manager factory that starts the cluster, prepares background work, and yields a function that performs the
+work. No work happens before that function is called."""
 
 
 async def run(folder: Path, names: Sequence[str], sizes: Sizes, done: Callable[[Stall], None]) -> None:
-    """Measure these `SCENARIOS` in `folder`. Raises RuntimeError if a request or the work fails."""
+    """Run the named `SCENARIOS` in `folder`, and call `done` with each result. Raises RuntimeError if a request or the
+    background work fails."""
     for name in names:
         with TemporaryDirectory(dir=folder, prefix="") as own:
             roles = Roles(Path(own), Shape())
@@ -98,11 +108,13 @@ async def run(folder: Path, names: Sequence[str], sizes: Sizes, done: Callable[[
 
 
 def evaluate(name: str, requests: Sequence[Request], work: Work, disk_s: float) -> Stall:
-    """Latencies are those of all requests that overlap the work. Raises RuntimeError unless the clients ran from its
-    start to its end."""
+    """Compute the latency statistics of all requests that overlap the background work.
+
+    Raises RuntimeError if the clients did not run from the start of the work to its end.
+    """
     during = [one for one in requests if one.ended > work.began and one.began < work.ended]
     if not during or min(one.began for one in requests) > work.began or max(one.ended for one in requests) < work.ended:
-        raise RuntimeError(f"{name}: the requests do not cover the background work")
+        raise RuntimeError(f"{name}: the measured requests do not cover the entire duration of the background work")
     took_s = work.ended - work.began
     ends = sorted(one.ended for one in during if one.ended <= work.ended)
 
@@ -126,14 +138,17 @@ def evaluate(name: str, requests: Sequence[Request], work: Work, disk_s: float) 
 async def _under_load(
     target: Target, do_work: DoWork, folder: Path, warm_up_s: float
 ) -> tuple[list[Request], Work, float]:
-    """The requests, the work, and the slowest sync of a plain writer in `folder` during it."""
+    """Run the background work under client load.
+
+    Returns the requests, the completed work, and the slowest sync of a test file in `folder` during the work.
+    """
     requests: list[Request] = []
     stored: list[str] = []
     work: Work | None = None
 
     async def client(number: int) -> None:
         put, get = putter(target, "small", SMALL_BYTES, stored)(number), getter(target, stored, SMALL_BYTES)(number)
-        while work is None:  # not cancelled: the last request may be the slowest
+        while work is None:  # exits without cancellation, because the last request may be the slowest
             for method, operation in (("PUT", put), ("GET", get)):
                 began = trio.current_time()
                 await operation()
@@ -142,7 +157,7 @@ async def _under_load(
     async with trio.open_nursery() as nursery:
         for number in range(CLIENTS):
             nursery.start_soon(client, number)
-        gc.freeze()  # a full collection in this process would be a gap of 50 to 80 ms (measured)
+        gc.freeze()  # a full Python GC run would pause the clients for 50 to 80 ms (measured)
         await trio.sleep(warm_up_s)
         with ThreadPoolExecutor(1) as pool, trio.move_on_after(WORK_S_MAX):
             disk_s = pool.submit(slowest_sync_s, folder, stop := threading.Event())
@@ -152,7 +167,7 @@ async def _under_load(
                 stop.set()
                 gc.unfreeze()
         if work is None:
-            raise RuntimeError(f"the background work has not ended after {WORK_S_MAX:.0f} s")
+            raise RuntimeError(f"the background work did not finish within {WORK_S_MAX:.0f} s")
     assert work is not None
     return requests, work, disk_s.result()
 
@@ -173,7 +188,11 @@ async def _idle(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
 
 @asynccontextmanager
 async def _garbage(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
-    """From the removal of the references of deleted objects until no daemon has a chunk."""
+    """Prepare the garbage collection scenario.
+
+    The measured work starts when the steward removes the references of deleted objects, and ends when no daemon stores
+    a chunk.
+    """
     timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S)
     roles.configure(msgspec.structs.replace(roles.config, timings=timings))
     async with roles.running(), connected(roles.config) as (_, nodes):
@@ -195,10 +214,12 @@ async def _garbage(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
 
 @asynccontextmanager
 async def _snapshot(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
-    """The leader creates a snapshot and sends it once, as to a member that lags."""
+    """Prepare the snapshot scenario, in which the leader creates one Raft snapshot and sends it, as it would to a
+    lagging member."""
     load = await BulkLoad.begin(roles)
     while (missing := sizes.database_bytes - load.file_bytes) > 0:
-        await trio.to_thread.run_sync(load.grow, load.keys + max(1000, missing // 500))  # a key takes under 500 bytes
+        # A key needs less than 500 bytes in the database.
+        await trio.to_thread.run_sync(load.grow, load.keys + max(1000, missing // 500))
     await trio.to_thread.run_sync(load.install)
     async with roles.running(), connected(roles.config) as (meta, _), trio.open_nursery() as nursery:
         reader = SnapshotReader(roles.config, await leader_slot(meta))
@@ -216,7 +237,11 @@ async def _snapshot(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
 
 @asynccontextmanager
 async def _repair(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
-    """From the first copy to a replaced disk until it has all chunks. The steward's pauses before that are left out."""
+    """Prepare the repair scenario.
+
+    The measured work starts with the first copy to a replaced disk, and ends when that disk has all chunks. The
+    steward's waiting time before the first copy is excluded.
+    """
     chunks = -(-sizes.repair_bytes // CHUNK_BYTES)
     async with roles.running():
         roles.kill(STEWARD_NAME, signal.SIGSTOP)
@@ -250,4 +275,6 @@ SCENARIOS: dict[str, Scenario] = {"idle": _idle, "garbage": _garbage, "snapshot"
 
 def _require_untouched(replicas: int, expected: int) -> None:
     if replicas != expected:
-        raise RuntimeError(f"the work began before the measurement: there are {replicas} replicas, not {expected}")
+        raise RuntimeError(
+            f"the background work started before the measurement: there are {replicas} replicas instead of {expected}"
+        )

@@ -1,6 +1,6 @@
-"""What all benchmarks of throughput and latency share: the timed loop, its clients, and their content.
+"""The shared parts of the throughput and latency benchmarks: the timing loop, the clients and the object content.
 
-Each scenario warms up and then runs for a fixed time. All clients are in this process, and measure the latencies.
+Each scenario warms up and then runs for a fixed time. All clients run in this process and measure their own latencies.
 """
 
 import itertools
@@ -32,16 +32,19 @@ SMALL_BYTES = 4096
 
 type Operation = Callable[[], Awaitable[None]]
 type MakeClient = Callable[[int], Operation]
-"""Prepares the client with this number and returns its operation."""
+"""A function that takes a client number, prepares that client, and returns the operation that the client repeats."""
 
 
 class UsedUp(Exception):
-    """An operation has nothing left to work on. Its client ends."""
+    """Raised by a benchmark operation that has no objects left to work on. Its client then stops."""
 
 
 class Figure(msgspec.Struct, kw_only=True):
-    """The result of a scenario: operations per second, MB/s of content (10^6 bytes) and latencies in milliseconds.
-    `cpu_ms`: CPU time of all servers per operation; None if it was not measured."""
+    """The result of a benchmark scenario: operations per second, MB/s of content (10^6 bytes) and latencies in
+    milliseconds.
+
+    `cpu_ms` is the CPU time of all server processes per operation, or None if it was not measured.
+    """
 
     name: str
     clients: int
@@ -57,7 +60,8 @@ class Figure(msgspec.Struct, kw_only=True):
     def of(
         cls, name: str, clients: int, size: int, latencies: Sequence[float], took_s: float, cpu_s: float | None = None
     ) -> Self:
-        """The figure of at least one operation, from their latencies in seconds."""
+        """Compute the result of a scenario from the latencies of its operations, in seconds. `latencies` must not be
+        empty."""
         count, ordered = len(latencies), sorted(latencies)
         return cls(
             name=name,
@@ -74,11 +78,12 @@ class Figure(msgspec.Struct, kw_only=True):
 async def timed(
     name: str, clients: int, size: int, seconds: float, make: MakeClient, servers: Servers | None = None
 ) -> Figure:
-    """Run the operations of `clients` clients in a loop, each with one request at a time.
+    """Measure `clients` concurrent clients for `seconds`, after a warm-up. Each client has one request in flight at a
+    time.
 
-    The warm-up and the measurement last for whole rounds of one operation for each client, because slow operations tend
-    to end together. It ends early when all clients have raised UsedUp; if they do so during the warm-up, that is
-    measured instead.
+    The warm-up and the measurement are each extended to a multiple of `clients` operations, because slow operations
+    tend to finish together. The measurement stops early if all clients raise UsedUp. If that happens during the
+    warm-up, the warm-up is reported instead.
     """
     latencies: list[float] = []
     operations = [make(client) for client in range(clients)]
@@ -102,11 +107,12 @@ async def timed(
         before = len(latencies)
         await trio.sleep(duration_s)
         rounds = max(1, math.ceil((len(latencies) - before) / clients))
-        while len(latencies) < before + rounds * clients:  # noqa: ASYNC110 - an event would cost each operation
+        # An event would add overhead to every operation.
+        while len(latencies) < before + rounds * clients:  # noqa: ASYNC110
             await trio.sleep(0.002)
 
     first = warm = clocks()
-    warm_up = 0  # operations
+    warm_up = 0  # number of operations completed during the warm-up
     async with trio.open_nursery() as nursery:
         for operation in operations:
             nursery.start_soon(client_loop, operation)
@@ -115,7 +121,7 @@ async def timed(
         await rounds_for(seconds)
         nursery.cancel_scope.cancel()
     if not latencies:
-        raise RuntimeError(f"{name} has nothing to work on")
+        raise RuntimeError(f"the workload {name} completed no operation, because it has no objects to work on")
     if len(latencies) == warm_up:
         warm, warm_up = first, 0
     took_s, cpu_s = (now - then for now, then in zip(clocks(), warm, strict=True))
@@ -130,8 +136,11 @@ async def timed_whole(
     servers: Servers,
     may_repeat: Callable[[], bool] = lambda: True,
 ) -> Figure:
-    """Repeat each operation in a client of its own. Unlike `timed`, this neither discards nor cancels an operation: one
-    may take minutes, and counting a few within a fixed time would give only multiples of the number of clients."""
+    """Measure slow operations by repeating each in its own client, and letting every started operation finish.
+
+    Unlike `timed`, this neither discards nor cancels an operation. An operation may take minutes, and counting a few
+    operations within a fixed time would yield only multiples of the number of clients.
+    """
     latencies: list[float] = []
     began, cpu_s = trio.current_time(), servers.cpu_s()
 
@@ -153,7 +162,8 @@ async def duration_s(work: Awaitable[object]) -> float:
 
 @dataclass
 class Target:
-    """The bucket in which scenarios store their objects, by the REST API or by S3, and all connections to it."""
+    """The bucket that a benchmark uses, through the REST API or the S3 API, together with the open connections to
+    it."""
 
     access: Access
     bucket: str = "default"
@@ -163,7 +173,7 @@ class Target:
     _numbers: Iterator[int] = field(default_factory=itertools.count)
 
     def connection(self) -> Connection:
-        """A new connection, until `close`."""
+        """Return a new connection, which stays open until `close` is called."""
         self._connections.append(Connection(self.access, s3=self.s3, timeout_s=self.timeout_s))
         return self._connections[-1]
 
@@ -173,11 +183,11 @@ class Target:
             connection.close_nowait()
 
     def new_key(self, prefix: str) -> str:
-        """A key that no object has, and that needs no encoding."""
+        """Return an unused object key that needs no URL encoding."""
         return f"bench/{prefix}/{next(self._numbers):08d}"
 
     def path(self, key: str) -> str:
-        """The path of such a key."""
+        """Return the URL path of an object. The key must not need URL encoding."""
         return f"/{self.bucket}/{key}" if self.s3 else object_path(Name(self.bucket, key))
 
 
@@ -188,7 +198,8 @@ def _pool(size: int) -> bytes:
 
 @dataclass(frozen=True)
 class Streamed:
-    """Content of any size in one reused buffer. Each MiB begins with random bytes, so that nothing is deduplicated."""
+    """Object content of any size, generated from one reused buffer. Each MiB begins with random bytes, so that nothing
+    is deduplicated."""
 
     size: int
 
@@ -203,12 +214,15 @@ class Streamed:
 
 
 def content(size: int) -> bytes | Streamed:
-    """Content that no other object has. Up to 1 MiB it is in one piece, which an S3 signature covers."""
+    """Return unique object content of `size` bytes.
+
+    Content of up to 1 MiB is returned as bytes, so that the S3 signature covers it. Larger content is streamed.
+    """
     return os.urandom(16) + _pool(MIB)[16:size] if size <= MIB else Streamed(size)
 
 
 async def send(connection: Connection, method: str, path: str, body: bytes | Streamed = b"") -> Response:
-    """A request that must succeed. Raises RuntimeError."""
+    """Send a request and return the response. Raises RuntimeError if the status is 300 or higher."""
     response = await connection.request(method, path, body=body, size=len(body))
     if response.status >= 300:
         raise RuntimeError(f"{method} {path} returned {response.status}: {response.body[:500]!r}")
@@ -216,20 +230,24 @@ async def send(connection: Connection, method: str, path: str, body: bytes | Str
 
 
 async def send_json(access: Access, method: str, path: str, value: object = None) -> Response:
-    """As `send`, to the REST API or the operator API, on a connection of its own."""
+    """Send a JSON request to the REST API or the operator API on a new connection, and return the response.
+
+    Raises RuntimeError if the status is 300 or higher.
+    """
     with closing(Target(access)) as target:
         return await send(target.connection(), method, path, b"" if value is None else msgspec.json.encode(value))
 
 
 async def fetch(connection: Connection, method: str, path: str, size: int) -> None:
-    """GET or HEAD an object of this size. The content is counted and dropped. Raises RuntimeError."""
+    """GET or HEAD an object, and discard its content. Raises RuntimeError unless the status is 200 and a GET returns
+    `size` bytes."""
     response = await connection.request(method, path, count_only=True)
     if response.status != 200 or response.size != (size if method == "GET" else 0):
-        raise RuntimeError(f"{method} {path} returned {response.status} and {response.size} bytes")
+        raise RuntimeError(f"{method} {path} returned status {response.status} with {response.size} bytes")
 
 
 async def for_each[T](target: Target, items: Iterable[T], act: Callable[[Connection, T], Awaitable[object]]) -> None:
-    """Call `act` for each item, on 16 connections."""
+    """Call `act` for each item, concurrently on 16 connections."""
     left = iter(items)
 
     async def work(connection: Connection) -> None:
@@ -242,7 +260,7 @@ async def for_each[T](target: Target, items: Iterable[T], act: Callable[[Connect
 
 
 def putter(target: Target, name: str, size: int, stored: list[str]) -> MakeClient:
-    """PUT new keys; those that were acknowledged are added to `stored`."""
+    """Return a factory for clients that PUT new objects, and append each acknowledged key to `stored`."""
 
     def make(_client: int) -> Operation:
         connection = target.connection()
@@ -258,7 +276,7 @@ def putter(target: Target, name: str, size: int, stored: list[str]) -> MakeClien
 
 
 def getter(target: Target, stored: list[str], size: int, method: str = "GET") -> MakeClient:
-    """GET or HEAD keys that a PUT scenario stored, in random order."""
+    """Return a factory for clients that GET or HEAD random keys from `stored`."""
 
     def make(client: int) -> Operation:
         connection = target.connection()
@@ -273,7 +291,7 @@ def getter(target: Target, stored: list[str], size: int, method: str = "GET") ->
 
 
 async def time_commits(name: str, client: MetaClient, seconds: float, servers: Servers | None = None) -> Figure:
-    """Commit commands of 200 bytes, 64 at a time."""
+    """Measure the commits of 200-byte metadata commands, with 64 commands in flight."""
     command = Touch(padding=bytes(160))
 
     async def commit() -> None:
@@ -283,7 +301,7 @@ async def time_commits(name: str, client: MetaClient, seconds: float, servers: S
 
 
 async def metadata(config: Config, seconds: float, servers: Servers) -> list[Figure]:
-    """Commits and linearizable reads, sent directly to the members."""
+    """Measure commits and linearizable reads that are sent directly to the metadata members."""
 
     async def read() -> None:
         await client.read(GetSpace(), deadline=trio.current_time() + 30)
@@ -297,7 +315,7 @@ async def metadata(config: Config, seconds: float, servers: Servers) -> list[Fig
 
 @asynccontextmanager
 async def connected_to_members(config: Config) -> AsyncIterator[MetaClient]:
-    """A client with the identity of the first API process."""
+    """Yield a metadata client that connects to the members with the identity of the first API process."""
     client = MetaClient(config, load_identity(config, config.api[0].name))
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)

@@ -1,7 +1,8 @@
-"""What small objects cost on three disks, and whether repair and garbage collection keep pace with the clients.
+"""Measures the disk usage of small objects on three disks, and whether repair and garbage collection keep up with the
+clients.
 
-The steward is paused while its work is prepared. Each time runs from the moment when the steward continues, so it
-includes the steward's waits. Syncs are counted in a second cluster, because tracing would slow the first one.
+The steward is paused while its work is prepared. Each duration starts when the steward resumes, so it includes the
+steward's waiting times. Syncs are counted in a second cluster, because strace would slow down the other measurements.
 """
 
 import signal
@@ -30,21 +31,27 @@ _SPACE_POLL_S = 0.5
 
 
 class Pace(msgspec.Struct):
-    """The time of some work. `times_fill` is its rate over the rate at which the clients stored the same objects."""
+    """The duration of a background task.
+
+    `times_fill` is the task's rate divided by the rate at which the clients stored the same objects.
+    """
 
     seconds: float
     times_fill: float
 
     @classmethod
     def of(cls, seconds: float, fill_s: float) -> Self:
-        """The pace of work on objects that were stored in `fill_s`."""
+        """Return the result for a task that took `seconds` on objects that the clients stored in `fill_s` seconds."""
         return cls(round(seconds, 2), round(fill_s / seconds, 2))
 
 
 class Report(msgspec.Struct, omit_defaults=True):
-    """`files_per_object` counts the files of all disks. `space_ratio` is the space on the fullest disk over the size of
-    the objects. `deletion` ends when the daemons have deleted all garbage, and `space_back` when the file system has
-    regained 80 % of the space."""
+    """The results of the small-object benchmark.
+
+    `files_per_object` counts the files on all disks. `space_ratio` is the space used on the fullest disk divided by the
+    total size of the objects. `deletion` is the time until the daemons have deleted all garbage, and `space_back` is
+    the time until the file system has regained 80 % of the space.
+    """
 
     objects: int
     fill_s: float
@@ -57,7 +64,10 @@ class Report(msgspec.Struct, omit_defaults=True):
 
 
 async def run(folder: Path, phases: Collection[str], objects: int, say: Callable[[str], None]) -> Report:
-    """Measure these `PHASES` on new clusters in `folder`. Raises RuntimeError, trio.TooSlowError."""
+    """Run the selected `PHASES` on new clusters in `folder`.
+
+    Raises RuntimeError if a request fails, and trio.TooSlowError if the background work does not finish in time.
+    """
     sizes = Random(0).choices(range(5 * KIB, 200 * KIB + 1), k=objects)
     roles = Roles(folder / "a")
     timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S, trash_s=0, compacted_pack_s=0)
@@ -72,16 +82,17 @@ async def run(folder: Path, phases: Collection[str], objects: int, say: Callable
             say("replacing a disk")
             report.repair = Pace.of(await _repair(roles, objects), fill_s)
         if "free" in phases:
-            say("deleting nine of ten objects")
+            say("deleting 90 % of the objects")
             report.deletion, report.space_back = await _free(roles, stored, fill_s)
     if "syncs" in phases:
-        say("counting syncs")
+        say("counting the syncs of the chunk daemons")
         report.syncs_per_replica = round(await _syncs_per_replica(folder, sizes[:_TRACED_OBJECTS_MAX]), 3)
     return report
 
 
 async def _fill(roles: Roles, sizes: Sequence[int]) -> tuple[dict[str, int], float]:
-    """Store objects. Returns their sizes by path, and the time until all replicas existed."""
+    """Store objects of the given sizes. Return their sizes by URL path, and the seconds until all replicas were
+    stored."""
     async with connected(roles.config) as (_, nodes):
         with closing(Target(roles.access(), s3=True)) as target:
             began = trio.current_time()
@@ -96,7 +107,10 @@ async def _repair(roles: Roles, objects: int) -> float:
 
 
 async def _free(roles: Roles, stored: dict[str, int], fill_s: float) -> tuple[Pace, Pace]:
-    """Delete nine of ten objects, and read the others when the space is back."""
+    """Delete 90 % of the objects, and measure the time until their chunks are deleted and until the space is freed.
+
+    Afterwards, checks that the remaining objects can be read.
+    """
 
     async def used_bytes() -> int:
         return sum(map(sum, await trio.to_thread.run_sync(_file_sizes, roles)))
@@ -108,7 +122,7 @@ async def _free(roles: Roles, stored: dict[str, int], fill_s: float) -> tuple[Pa
         deletion_s = await _continue_steward(roles, len(kept))
         deleted_at = trio.current_time()
         with trio.fail_after(WORK_S_MAX):
-            while await used_bytes() > goal_bytes:  # noqa: ASYNC110 - other processes change it
+            while await used_bytes() > goal_bytes:  # noqa: ASYNC110 - polls the state of other processes
                 await trio.sleep(_SPACE_POLL_S)
         space_s = deletion_s + trio.current_time() - deleted_at
         await for_each(target, kept, lambda connection, path: fetch(connection, "GET", path, stored[path]))
@@ -116,7 +130,7 @@ async def _free(roles: Roles, stored: dict[str, int], fill_s: float) -> tuple[Pa
 
 
 async def _continue_steward(roles: Roles, objects: int) -> float:
-    """Return the time until the disks have the replicas of exactly this number of objects."""
+    """Resume the steward, and return the seconds until the disks store the replicas of exactly `objects` objects."""
     async with connected(roles.config) as (_, nodes):
         roles.kill(STEWARD_NAME, signal.SIGCONT)
         with trio.fail_after(WORK_S_MAX):
@@ -138,15 +152,15 @@ async def _syncs_per_replica(folder: Path, sizes: Sequence[int]) -> float:
 
 
 def _file_sizes(roles: Roles) -> list[list[int]]:
-    """For each disk, the space that each of its files takes."""
+    """Return the allocated size in bytes of every file, as one list for each disk."""
     return [file_sizes(roles.config.path(node.directory)) for node in roles.config.chunkd]
 
 
 def file_sizes(folder: Path) -> list[int]:
-    """The space that each file below a folder takes."""
+    """Return the allocated size in bytes of every file below a folder."""
     sizes = []
     for parent, _, names in folder.walk():
         for name in names:
-            with suppress(FileNotFoundError):  # its process has just removed it
+            with suppress(FileNotFoundError):  # a server may have just removed the file
                 sizes.append(512 * (parent / name).stat().st_blocks)
     return sizes

@@ -1,1 +1,1 @@
-"""Faults of all kinds at the same time."""
+"""`trilith chaos run`: injects faults of all kinds at the same time."""

@@ -1,4 +1,4 @@
-"""The evidence of a violation: the complete history, and an account of about one page."""
+"""Writes the evidence of a violation: the complete history of operations, and a report of about one page."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -19,11 +19,14 @@ VIOLATIONS_MAX = 5
 OPERATIONS_MAX = 12
 FAULTS_MAX = 12
 AROUND_S = 10.0
-"""Faults that ended earlier before the violation are left out."""
+"""The report lists only the faults that ended at most this many seconds before the violating operation began."""
 
 
 def write(folder: Path, site: Site, began: float) -> None:
-    """Write history and account into a folder. `began`: the start of the faults on the clock of the history."""
+    """Write the history file and the violation report into `folder`.
+
+    `began` is the time at which fault injection started, on the same clock as the history.
+    """
     history, run = site.harness.load.history, site.harness.run
     record = {"began": began, "seed": run.seed, "faults": site.faults, "operations": history.operations}
     (folder / HISTORY_FILE).write_bytes(msgspec.json.encode(record))
@@ -42,7 +45,10 @@ def write(folder: Path, site: Site, began: float) -> None:
 
 
 def describe_keys(operations: dict[str, list[Operation]], faults: Sequence[Fault], began: float) -> list[str]:
-    """What happened on the first keys whose operations no order explains, up to the first impossible response."""
+    """Return report lines for the first few keys whose history is not linearizable.
+
+    For each key, the lines show the operations up to the first impossible response, and the faults around that time.
+    """
     lines: list[str] = []
     found = 0
     for key, all_of_key in operations.items():
@@ -53,7 +59,7 @@ def describe_keys(operations: dict[str, list[Operation]], faults: Sequence[Fault
         end = last.end or last.begin
         before = [operation for operation in all_of_key if operation.begin <= end]
         before.sort(key=lambda operation: operation.end or operation.begin)
-        lines += ["", f"{key}: the last of these responses is impossible after the ones before"]
+        lines += ["", f"{key}: the last of these responses is impossible after the earlier operations"]
         lines += [f"  {_operation(operation, began)}" for operation in before[-OPERATIONS_MAX:]]
         near = [fault for fault in faults if fault.begin <= end and (fault.end or end) >= last.begin - AROUND_S]
         lines += ["  faults around that time:"]
@@ -64,7 +70,8 @@ def describe_keys(operations: dict[str, list[Operation]], faults: Sequence[Fault
 
 
 def first_impossible(operations: Sequence[Operation]) -> Operation:
-    """The first response that contradicts the operations before, of a key that is not linearizable."""
+    """Return the first operation whose response contradicts the earlier operations. The key's history must be
+    non-linearizable."""
     ended = sorted((operation for operation in operations if operation.end is not None), key=_end)
     low, high = 0, len(ended) - 1
     while low < high:
@@ -81,7 +88,7 @@ def _end(operation: Operation) -> float:
 
 
 def _until(operations: Sequence[Operation], moment: float) -> list[Operation]:
-    """The operations as they were known at a moment: later responses are unknown outcomes."""
+    """Return the history as it was known at time `moment`. A write whose response came later has an unknown outcome."""
     known = []
     for operation in operations:
         if operation.end is not None and operation.end <= moment:

@@ -1,4 +1,5 @@
-"""What must be true after the faults: the cluster is whole again, and all its records agree."""
+"""The checks after the faults: the cluster must recover completely, and its metadata, disks and usage counters must
+agree."""
 
 import trio
 
@@ -7,41 +8,47 @@ from chaos.combined.site import Site
 from chaos.load.reading import get_json, list_objects
 
 RECOVERED_S_MAX = 300.0
-"""How long the cluster may take to repair everything: several rounds of the steward
+"""The time that the cluster may take to repair everything. It covers several rounds of the steward
 (`api.steward.repair.reconciler`)."""
 
 _ATTEMPTS = 20
 
 
 async def wait_recovered(site: Site) -> None:
-    """Wait until both APIs report the state `ok`, and `trilith check` finds no difference between objects, replicas,
-    disks and counters. A timeout is a violation."""
+    """Wait until both API processes report the state `ok`, and `trilith check` finds no inconsistency between objects,
+    replicas, disks and counters.
+
+    Records a violation on timeout.
+    """
     began = trio.current_time()
-    missing = "nothing was checked"
+    missing = "the first check did not finish"
     with trio.move_on_after(RECOVERED_S_MAX):
-        while missing := await _missing(site):  # noqa: ASYNC110 - the state of other processes
+        while missing := await _missing(site):  # noqa: ASYNC110 - polls the state of other processes
             await trio.sleep(0.5)
         site.harness.run.sample("recovered_s", trio.current_time() - began)
         return
-    site.violation(f"not recovered {RECOVERED_S_MAX:.0f} s after the faults: {missing}")
+    site.violation(f"the cluster has not recovered {RECOVERED_S_MAX:.0f} s after the faults: {missing}")
 
 
 async def _missing(site: Site) -> str:
-    """What is not as it should be, if anything."""
+    """Return the reason why the cluster has not recovered yet, or the empty string if it has."""
     for number in range(len(site.roles.config.api)):
         status = await get_json(site.roles.access(operator=True, api=number), "/status")
         if status is None:
-            return f"API {number + 1} has no status"
+            return f"API process {number + 1} did not return a status"
         if status["state"] != "ok":
-            return f"API {number + 1} reports {status['state']}: {'; '.join(status['reasons'])}"
+            return f"API process {number + 1} reports the state {status['state']}: {'; '.join(status['reasons'])}"
     if corrupt := site.unrepaired():
-        return f"corrupt replicas {', '.join(map(str, corrupt))}"
+        return f"these corrupt replicas are not repaired yet: {', '.join(map(str, corrupt))}"
     code, output = await site.run_command("check", str(site.roles.folder))
     return "" if code == 0 else f"trilith check: {output.decode()}"
 
 
 async def compare_usage(site: Site) -> None:
-    """Without load: compare the bucket's usage with a listing of all its objects, and that with the history."""
+    """Check that the bucket's usage counters match a listing of all its objects, and add the listing to the history.
+
+    The client load must have stopped.
+    """
     access, load = site.roles.access(), site.harness.load
     path = bucket_path(load.bucket)
     for _ in range(_ATTEMPTS):
@@ -55,8 +62,10 @@ async def compare_usage(site: Site) -> None:
         listed = len(objects), sum(entry.size for entry in objects)
         if listed != (before["objects"], before["bytes"]):
             site.violation(
-                f"usage is {before['objects']} objects with {before['bytes']} bytes; "
-                f"the listing has {listed[0]} with {listed[1]}"
+                f"the bucket's usage counters show {before['objects']} objects with {before['bytes']} bytes, "
+                f"but its listing has {listed[0]} objects with {listed[1]} bytes"
             )
         return
-    site.violation("usage and listing were not read, or did not stay equal without load")
+    site.violation(
+        "the bucket's usage and listing could not be read, or the usage kept changing after the load had stopped"
+    )

@@ -1,5 +1,7 @@
-"""Objects of text and noise in a bucket whose compression and scheme keep changing while a client uses it. At the end
-all objects must be compressed and readable."""
+"""A client that stores partly compressible objects in a bucket whose compression and redundancy scheme keep changing.
+
+At the end, all objects must be compressed and readable.
+"""
 
 import itertools
 from contextlib import suppress
@@ -17,7 +19,7 @@ from metaraft.protocol.queries.buckets import GetBucket
 
 
 class CompressedObjects(CodedObjects):
-    """The objects of one site."""
+    """Writes, reads and verifies the objects of a bucket while its compression setting changes."""
 
     bucket = "compressed"
 
@@ -25,7 +27,8 @@ class CompressedObjects(CodedObjects):
     _DECOMPRESS = SetCompression(bucket, Compression(existing=True))
 
     async def run(self) -> None:
-        """Use the objects, and have them compressed, recoded and decompressed, until cancelled."""
+        """Write and read objects while cycling the bucket through compression, new redundancy schemes and
+        decompression, until cancelled."""
         recodings = [SetScheme(self.bucket, scheme) for scheme in SCHEMES]
         changes: list[SetCompression | SetScheme] = [self._COMPRESS, *recodings, self._DECOMPRESS]
         async with trio.open_nursery() as nursery:
@@ -37,16 +40,19 @@ class CompressedObjects(CodedObjects):
                 await trio.sleep(CHANGE_S)
 
     async def check(self) -> None:
-        """Wait until all objects are compressed, and then read them."""
+        """Wait until all objects are compressed, and then verify their content."""
         with trio.move_on_after(RECOVERED_S_MAX) as waited:
-            while not await self._is_compressed():  # noqa: ASYNC110 - the steward
+            while not await self._is_compressed():  # noqa: ASYNC110 - polls the steward's progress
                 await trio.sleep(1)
         if waited.cancelled_caught:
-            self._site.violation(f"after {RECOVERED_S_MAX:.0f} s the bucket {self.bucket} is not compressed")
+            self._site.violation(f"the bucket {self.bucket} is still not compressed after {RECOVERED_S_MAX:.0f} s")
         await super().check()
 
     def _content(self, size: int) -> bytes:
-        """The noise fills at least one frame, which is stored as it is."""
+        """Return content of which a quarter is random bytes and the rest is compressible JSON.
+
+        The random part fills at least one compression frame, which is then stored uncompressed.
+        """
         return self._random.randbytes(size // 4) + json_logs(self._random, size - size // 4)
 
     async def _is_compressed(self) -> bool:

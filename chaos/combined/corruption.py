@@ -1,4 +1,5 @@
-"""Corrupts single replicas, in files and in packs, and finds out whether their daemons have noticed."""
+"""Corrupts individual replicas, in their own files or in packs, and determines whether their chunk daemons have
+detected the corruption."""
 
 import os
 from collections.abc import Callable, Mapping
@@ -14,20 +15,21 @@ from chunkd.store.pack_reader import pack_ids, read_contents, read_marks
 from cluster.disk import Disk
 
 _HEADER_BYTES = 60
-"""Both kinds of header use at least this many bytes. Nothing would notice a change in the unused rest."""
+"""The length of the header region that may be corrupted. Both file headers and pack record headers use at least this
+many bytes. A change in the unused bytes after that could not be detected."""
 
 _HEADER_SHARE = 0.1
 
 
 class Damage(NamedTuple):
-    """A replica that was corrupted in the folder `disk`, and the inode of its file."""
+    """A replica that was deliberately corrupted in the folder `disk`, with the inode of its file."""
 
     disk: Path
     replica: Replica
     inode: int
 
     def is_unnoticed(self) -> bool:
-        """Whether the daemon still takes the replica for a good one."""
+        """Return whether the chunk daemon still considers the corrupt replica intact."""
         path, start, layout = self.replica.path, self.replica.start, Layout(self.disk)
         try:
             found = path.stat()
@@ -38,25 +40,30 @@ class Damage(NamedTuple):
             ):
                 return False
             if pack_ids(Disk(), layout)[-1:] == [pack] and not layout.pack(pack, ".index").exists():
-                return True  # the pack may be open
-            # A restarted daemon knows only the records that it can find.
+                return True  # the daemon may still be appending to this pack
+            # After a restart, a daemon tracks only the records that it can still find in the pack.
             return any(one.offset == start for one in read_contents(Disk(), layout, pack, found.st_size).records)
         except FileNotFoundError:
             return False
 
     def _is_mended(self) -> bool:
-        """A daemon rewrites a damaged header in place, if the data is valid."""
+        """Return whether the replica's file is intact again. A daemon rewrites a corrupt header in place if the data is
+        valid."""
         content = self.replica.path.read_bytes()
         chunk_id, hashes = name_chunk(data := content[DATA_OFFSET:])
         return chunk_id == self.replica.name[1] and content.startswith(encode_header(len(data), hashes))
 
 
 def corrupt(disk: Path, replica: Replica, how: str, rng: Random) -> Damage:
-    """Apply one of the `CORRUPTIONS`. The other records of a pack stay intact. Raises FileNotFoundError."""
+    """Corrupt a replica in the way that `how` selects from `CORRUPTIONS`. The other records of a pack stay intact.
+
+    Raises FileNotFoundError if the replica's file has been removed.
+    """
     if rng.random() < _HEADER_SHARE:
         at = replica.start + rng.randrange(_HEADER_BYTES)
     else:
-        at = replica.offset + rng.randrange(max(1, replica.length - 8))  # the last bytes could be zeros by chance
+        # Avoids the last bytes, which could already be zeros.
+        at = replica.offset + rng.randrange(max(1, replica.length - 8))
     with replica.path.open("r+b") as file:
         CORRUPTIONS[how](file.fileno(), replica, at)
         return Damage(disk, replica, os.fstat(file.fileno()).st_ino)
@@ -82,4 +89,5 @@ CORRUPTIONS: Mapping[str, Callable[[int, Replica, int], None]] = {
     "truncated": _truncate,
     "zeros": _zero,
 }
-"""How a replica is corrupted, at an offset of its open file."""
+"""The ways to corrupt a replica, by name. Each function takes the open file descriptor, the replica and the file offset
+to corrupt."""

@@ -72,4 +72,7 @@ def test_unknown_and_impossible_kinds_of_faults_are_refused(monkeypatch: pytest.
     assert (unknown.exit_code, "'flood' is not one of kill, pause" in unknown.output) == (2, True)
     monkeypatch.setattr(run.shutil, "which", lambda _: None)
     impossible = CliRunner().invoke(main, ["run", "--faults", "kill,disk"])
-    assert (impossible.exit_code, "disk is not possible: it needs strace" in impossible.output) == (2, True)
+    assert (impossible.exit_code, "disk cannot be injected on this machine: it needs strace" in impossible.output) == (
+        2,
+        True,
+    )

@@ -1,1 +1,1 @@
-"""`trilith chaos large`: what the upkeep of a cluster costs when its database is much larger than the memory."""
+"""`trilith chaos large`: measures maintenance tasks in a cluster whose database is much larger than its memory."""

@@ -1,8 +1,9 @@
-"""Builds a cluster of millions of objects with one chunk each, in minutes.
+"""Builds a cluster with millions of single-chunk objects within minutes.
 
-One object is stored by S3. The others get copies of its rows, with their own digests, and their chunks are written
-straight into packs. So each object can be read, checked and deleted as if a client had stored it. Rows are inserted in
-random order, because the fill and the order of the pages decide what a copy of the database costs.
+One object is stored through the S3 API. The other objects get copies of its rows with their own digests, and their
+chunks are written directly into pack files. Each object can therefore be read, checked and deleted as if a client had
+stored it. Rows are inserted in random order, because the fill level and the order of the pages determine the cost of
+copying the database.
 """
 
 import hashlib
@@ -45,22 +46,24 @@ from metaraft.rows.schema import chunk_key, scheme_bytes, version_key, versions_
 from metaraft.state.counters import Counters
 
 OLD_DAYS = 100
-"""The age of every tenth object, which a lifecycle rule then expires."""
+"""The age that every tenth object is given, so that a lifecycle rule can expire these objects."""
 
 _GROUPS = 16
-"""Keys and chunk ids are inserted in one transaction for each first hex digit. A transaction over the whole range of
-keys would copy every page of the tree."""
+"""The number of transactions that insert the keys and chunk ids: one for each first hex digit. A transaction over the
+entire key range would copy every page of the B-tree."""
 
-_FIRST_PACK = 1000  # after the packs that the daemons have written themselves
+_FIRST_PACK = 1000  # higher than the numbers of the packs that the chunk daemons wrote
 
 
 def content_of(number: int) -> bytes:
-    """The content of an object. The numbers begin with 1, because the first object was stored by S3."""
+    """Return the content of the generated object with this number. Numbers start at 1, because object 0 is stored
+    through the S3 API."""
     return b"%0*d" % (OBJECT_BYTES, number)
 
 
 def key_of(number: int) -> str:
-    """A key of 62 bytes. The order of the keys is unrelated to that of the numbers and that of the chunk ids."""
+    """Return the 62-byte key of the object with this number. The key order is unrelated to the order of the numbers and
+    of the chunk ids."""
     return f"{_md5(content_of(number)).hex()}/{number:025}.jpg"
 
 
@@ -69,12 +72,12 @@ def is_old(number: int) -> bool:
 
 
 async def build(folder: Path, objects: int, say: Callable[[str], None]) -> None:
-    """Create a stopped cluster with three members and three disks, whose default bucket has this many objects."""
+    """Create a stopped cluster with three members and three disks, whose default bucket contains `objects` objects."""
     roles = Roles(folder)
     limits = replace(roles.config.limits, inline_bytes=0, free_percent_min=0.0)
     roles.configure(config := replace(roles.config, limits=limits, mirror=MirrorConfig(enabled=False)))
     load = await BulkLoad.begin(roles)
-    say("writing the packs")
+    say("writing the chunks into pack files")
     ids = await trio.to_thread.run_sync(_write_packs, config, objects)
     by_key, by_id = [array("I") for _ in range(_GROUPS)], [array("I") for _ in range(_GROUPS)]
     for number in range(1, objects):
@@ -89,7 +92,10 @@ async def build(folder: Path, objects: int, say: Callable[[str], None]) -> None:
 
 
 def _write_packs(config: Config, objects: int) -> bytes:
-    """Give each disk all chunks, and return their ids in order. The disks share the files through hard links."""
+    """Write all chunks into pack files on every disk, and return the concatenated chunk ids in object order.
+
+    The disks share the files through hard links.
+    """
     layouts = [Layout(config.path(node.directory)) for node in config.chunkd]
     for layout in layouts:
         make_pack_folder(Disk(), layout)
@@ -112,7 +118,10 @@ def _write_packs(config: Config, objects: int) -> bytes:
 
 
 def _save_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> None:
-    """Write the table of the chunks. A daemon would need 20 µs for each chunk to derive it from the indexes."""
+    """Write each disk's pack table, which maps chunk ids to their positions in the packs.
+
+    Without this file, a chunk daemon would need 20 µs per chunk to rebuild the table from the pack indexes.
+    """
     table, size = PackTable(0, time.time), record_bytes(OBJECT_BYTES)
     groups = defaultdict[int, bytearray](bytearray)
     for pack, numbers in _packs(objects):
@@ -129,14 +138,14 @@ def _save_table(layouts: Sequence[Layout], objects: int, ids: bytes) -> None:
 
 
 def _packs(objects: int) -> Iterator[tuple[PackId, range]]:
-    """Each pack, with the numbers of its objects."""
+    """Yield the id of each pack, with the range of object numbers that it stores."""
     for at, first in enumerate(range(1, objects, PACK_RECORDS_MAX)):
         pack = PackId(_FIRST_PACK + at, Random(at).randbytes(SALT_BYTES))
         yield pack, range(first, min(objects, first + PACK_RECORDS_MAX))
 
 
 def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], ids: bytes) -> None:
-    """Insert the version rows of some objects, and the chunk rows of others."""
+    """Insert the version rows for the object numbers in `versions`, and the chunk rows for the numbers in `chunks`."""
     with load.transaction() as rows:
         counters = Counters(rows)
         bucket, first = first_version(counters)
@@ -157,13 +166,17 @@ def _write_rows(load: BulkLoad, versions: Sequence[int], chunks: Sequence[int], 
         for number in chunks:
             rows.insert(chunk_key(bucket.space, scheme, ids[number * ID_BYTES : (number + 1) * ID_BYTES]), chunk)
         assert isinstance(first.body, Parts)
-        rows.put(chunk_key(bucket.space, scheme, first.body.parts[0].chunks[0].chunk_id), chunk)  # may lack a late disk
+        # The original row may lack a disk that acknowledged late.
+        rows.put(chunk_key(bucket.space, scheme, first.body.parts[0].chunks[0].chunk_id), chunk)
         counters.add_usage(bucket, first.owner, OBJECT_BYTES * len(versions), len(versions))
         counters.flush()
 
 
 def _template(version: Version, age_days: int) -> bytes:
-    """The row of a version as a format for the operator `%`, which is several times as quick as encoding each row."""
+    """Return the encoded row of a version as a template for the `%` operator.
+
+    Filling in the template is several times faster than encoding each row.
+    """
     assert isinstance(version.body, Parts)
     (part,), revision = version.body.parts, 0x7E57_7E57_7E57_7E57
     row = encode_row(replace(version, revision=revision, created_ms=version.created_ms - age_days * 86_400_000))

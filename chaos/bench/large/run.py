@@ -1,4 +1,5 @@
-"""Runs the steps on one cluster, and keeps each result in the cluster's folder, so that a run can be resumed."""
+"""Runs the steps of `trilith chaos large` on one cluster. Each result is saved in the cluster's folder, so that an
+interrupted run can be resumed."""
 
 import shutil
 from collections.abc import Callable, Collection
@@ -14,15 +15,18 @@ from cluster.config import FILE_NAME, load
 from cluster.limits import MIB
 
 MEMORY_BYTES_MIN = 256 * MIB
-"""A member and its child processes need this much memory, however small the database is."""
+"""The lowest memory limit for a member. A member and its child processes need this much even with a small database."""
 
 _RESULTS = "results.json"
 
 
 class Cost(msgspec.Struct):
-    """What a step has cost. The CPU time is that of all processes, and includes the writes of the clients.
-    `grown_bytes` is the growth of the file of the members that were not replaced. `written_bytes` is the least that a
-    member has written to the drive."""
+    """The measured cost of one step.
+
+    `cpu_s` is the CPU time of all processes, including the time spent on the clients' writes. `grown_bytes` is the
+    growth of the database file on the members that were not replaced. `written_bytes` is the smallest amount that any
+    member wrote to the drive.
+    """
 
     objects: int
     seconds: float
@@ -34,7 +38,7 @@ class Cost(msgspec.Struct):
 
 
 class Results(msgspec.Struct):
-    """`memory_bytes` is the limit of each member."""
+    """The saved results for one cluster. `memory_bytes` is the memory limit of each member."""
 
     objects: int
     database_bytes: int
@@ -43,9 +47,10 @@ class Results(msgspec.Struct):
 
 
 async def run(folder: Path, objects: int, steps: Collection[str], say: Callable[[str], None]) -> Results:
-    """Build the cluster in `folder` unless it is complete, and run those of the steps that have no result.
+    """Build the cluster in `folder` unless it is already built, and run each of `steps` that has no saved result.
 
-    Raises Refused (NoCgroups), and RuntimeError if a step fails or an object is wrong afterwards.
+    Raises Refused (NoCgroups) if memory limits cannot be set, and RuntimeError if a step fails or an object is wrong
+    afterwards.
     """
     if (folder / _RESULTS).exists():
         results = msgspec.json.decode((folder / _RESULTS).read_bytes(), type=Results)

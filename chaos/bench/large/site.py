@@ -43,7 +43,7 @@ _COMMANDS = "commands"
 
 @dataclass
 class Writes:
-    """The PUTs that were acknowledged, and those that got an error."""
+    """The numbers of PUTs that succeeded and that failed."""
 
     stored: int = 0
     failed: int = 0
@@ -59,8 +59,11 @@ def _has_started(status: dict[str, Any]) -> bool:
 
 
 class Site:
-    """Each member has a cgroup of its own, and the commands have one more. The steward runs only once a step asks for
-    it, because it begins with a count of all replicas, which would be charged to the other steps."""
+    """The running cluster of `trilith chaos large`.
+
+    Each member has its own cgroup, and the `trilith` commands share another. The steward is started only when a step
+    needs it, because it begins with a replica scan whose cost would be attributed to the other steps.
+    """
 
     operator: Operator
 
@@ -69,7 +72,8 @@ class Site:
         self.objects = objects
         self.say = say
         self.replaced = ""
-        """The member that was killed to be replaced, until its successor has started."""
+        """The name of the member that was killed in order to be replaced. It is empty once the replacement has
+        started."""
         self._confined: dict[str, list[str]] = {}
 
     @classmethod
@@ -77,7 +81,10 @@ class Site:
     async def running(
         cls, folder: Path, objects: int, memory_bytes: int, say: Callable[[str], None]
     ) -> AsyncIterator[Self]:
-        """Start the cluster with cold databases. Raises Refused (NoCgroups), RuntimeError if a process ends."""
+        """Start the cluster with its databases evicted from the page cache, and stop it when the context exits.
+
+        Raises Refused (NoCgroups) if memory limits cannot be set, and RuntimeError if a process exits unexpectedly.
+        """
         site = cls(roles := Roles(folder), objects, say)
         config = roles.config
         for file in database_files(config):
@@ -98,12 +105,15 @@ class Site:
                 nursery.cancel_scope.cancel()
 
     def start(self, name: str) -> None:
-        """Start a process unless it runs."""
+        """Start the named process unless it is already running."""
         if name not in self.roles.processes or self.roles.processes[name].poll() is not None:
             self.roles.start(name, wait=False, wrap=self._confined.get(name, ()))
 
     async def _supervise(self) -> None:
-        """Start a member again when it asks for that, and once its replacement has created its folder."""
+        """Restart a member that exits to request a restart, and start a replaced member once its new folder exists.
+
+        Raises RuntimeError if a process exits for any other reason.
+        """
         folders = {member.name: self.roles.config.path(member.directory) for member in self.roles.config.member}
         while True:
             for name, process in self.roles.processes.copy().items():
@@ -111,17 +121,17 @@ class Site:
                 if code is None or (name == self.replaced and not folders[name].exists()):
                     continue
                 if code != RoleExit.AGAIN and name != self.replaced:
-                    raise RuntimeError(f"{name} has exited with {code}; see {self.roles.log_file(name)}")
+                    raise RuntimeError(f"{name} exited with code {code}; see {self.roles.log_file(name)}")
                 self.replaced = "" if name == self.replaced else self.replaced
                 self.start(name)
             await trio.sleep(0.1)
 
     async def until(self, condition: Callable[[], Awaitable[bool]]) -> None:
-        while not await condition():  # noqa: ASYNC110 - other processes do the work
+        while not await condition():  # noqa: ASYNC110 - polls the state of other processes
             await trio.sleep(_POLL_S)
 
     async def command(self, *arguments: str | Path) -> None:
-        """Run `trilith` for this cluster. Raises RuntimeError."""
+        """Run a `trilith` command on this cluster. Raises RuntimeError if the command fails."""
         line = [*self._confined[_COMMANDS], sys.executable, "-P", "-m", "api.cli.main", *map(str, arguments)]
         variables = os.environ | NO_STATE | {"TRILITH_DIR": str(self.roles.folder)}
         if "--endpoint" in arguments:
@@ -130,16 +140,16 @@ class Site:
         done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False, env=variables)
         if done.returncode:
             output = (done.stdout + done.stderr)[-3000:].decode(errors="replace")
-            raise RuntimeError(f"`trilith {arguments[0]}` has exited with {done.returncode}: {output}")
+            raise RuntimeError(f"`trilith {arguments[0]}` exited with code {done.returncode}: {output}")
 
     def cpu_s(self) -> float:
-        """The CPU time of all processes so far, also of those that have ended."""
+        """Return the total CPU time of all processes so far, including processes that have exited."""
         running = tuple(one.pid for one in self.roles.processes.values() if one.poll() is None)
         times = os.times()
         return Servers(running).cpu_s() + times.children_user + times.children_system
 
     def written_bytes(self) -> dict[int, int]:
-        """What the process of each member has written to the drive so far, by its pid."""
+        """Return the bytes that each member's process has written to the drive so far, by pid."""
         pids = [self.roles.processes[member.name].pid for member in self.roles.config.member]
         counters = {pid: Path(f"/proc/{pid}/io").read_text().split() for pid in pids}
         return {pid: int(words[words.index("write_bytes:") + 1]) for pid, words in counters.items()}
@@ -151,12 +161,16 @@ class Site:
         return await self.operator.client.read(query, deadline=trio.current_time() + _RESPONSE_S)
 
     async def built_objects_left(self) -> int:
-        """The objects that remain of those that were built. Each object of `write` is one byte larger than these."""
+        """Return how many of the prebuilt objects still exist.
+
+        The number follows from the bucket's usage, because each object that `write` stores is one byte larger than a
+        prebuilt object.
+        """
         usage = (await self.read(GetUsage(DEFAULT_BUCKET))).usage
         return usage.objects - (usage.bytes - OBJECT_BYTES * usage.objects)
 
     async def write(self, writes: Writes, clients: int = _WRITERS, per_s: float = PUTS_PER_S) -> None:
-        """PUT new objects between the built ones, until cancelled."""
+        """PUT new objects with random keys among the prebuilt keys, until cancelled."""
 
         async def put_repeatedly(connection: Connection) -> None:
             while True:
@@ -174,7 +188,11 @@ class Site:
                     nursery.start_soon(put_repeatedly, target.connection())
 
     async def verify(self) -> None:
-        """Read a sample of the objects, and compare the members. Raises RuntimeError, trio.TooSlowError."""
+        """Check the content of a sample of the objects, and check that all members have the same rows.
+
+        Raises RuntimeError on a difference, and trio.TooSlowError if the members do not reach the same log index in
+        time.
+        """
         left = await self.built_objects_left()
         with closing(Target(self.roles.access(), s3=True)) as target:
             connection = target.connection()
@@ -189,7 +207,9 @@ class Site:
         async def are_equal() -> bool:
             found = {(one.applied, one.set_hash) for one in await self.members()}
             if len(found) > len(dict(found)):
-                raise RuntimeError(f"the members have different rows: {found}")
+                raise RuntimeError(
+                    f"the members have different metadata at the same log index (index, set hash): {found}"
+                )
             return len(found) == 1
 
         with trio.fail_after(_START_S):

@@ -1,5 +1,8 @@
-"""The kinds of upkeep that `trilith chaos large` measures. Each runs from its command to its end, and returns the
-number of objects that it has worked on. A step that was interrupted can be run again."""
+"""The maintenance tasks that `trilith chaos large` measures.
+
+Each step starts a task, waits until it finishes, and returns the number of objects that it processed. An interrupted
+step can be run again.
+"""
 
 import shutil
 from collections.abc import Awaitable, Callable
@@ -24,20 +27,20 @@ _WRITE_CLIENTS, _WRITE_S = 32, 20.0
 
 
 async def _write(site: Site) -> int:
-    """Many clients store new objects as fast as they can."""
+    """Store new objects with many clients as fast as possible, and return the number of stored objects."""
     writes = Writes()
     with trio.move_on_after(_WRITE_S):
         await site.write(writes, _WRITE_CLIENTS, inf)
     if writes.failed:
-        raise RuntimeError(f"{writes.failed} PUTs have failed")
+        raise RuntimeError(f"{writes.failed} PUTs failed")
     return writes.stored
 
 
 async def _replace_member(site: Site) -> int:
-    """A follower loses its folder, and its successor copies the database."""
+    """Delete a follower's folder and replace that member, so that the new member copies the database."""
     config = site.roles.config
     found = min(await site.members(), key=lambda one: (not one.is_learner, one.role == "leader"))
-    node = member_of(config, found.name)  # an interrupted replacement has left a learner
+    node = member_of(config, found.name)  # prefers a learner, which an interrupted replacement leaves behind
     site.replaced = node.name
     site.roles.kill(node.name)
     shutil.rmtree(config.path(node.directory))
@@ -52,7 +55,7 @@ async def _save_backup(site: Site) -> int:
 
 
 async def _restore_backup(site: Site) -> int:
-    """The backup becomes a cluster with one member. Both are then deleted, to make room."""
+    """Restore the backup as a cluster with one member, then delete that cluster and the backup to free their space."""
     config, file, folder = site.roles.config, site.roles.folder / _BACKUP, site.roles.folder / _RESTORED
     shutil.rmtree(folder, ignore_errors=True)
     options = "--members", "1", "--cluster-key-file", config.path(config.identity.cluster_key)
@@ -63,7 +66,10 @@ async def _restore_backup(site: Site) -> int:
 
 
 async def _renew_mirror(site: Site) -> int:
-    """Mirrors are turned on until one is current. On one drive, only the first member keeps a mirror."""
+    """Enable metadata mirrors, wait until a mirror is up to date, and disable them again.
+
+    On a single drive, only the first member keeps a mirror.
+    """
 
     async def has_mirror() -> bool:
         return any(one.mirror is not None and one.mirror.state == "current" for one in await site.members())
@@ -77,7 +83,7 @@ async def _renew_mirror(site: Site) -> int:
 
 
 async def _count(site: Site) -> int:
-    """A steward that starts compares all chunk rows with the disks."""
+    """Start the steward and wait for its first replica scan, which compares all chunk rows with the disks."""
     before = (await site.read(GetSpace())).space.repair
 
     async def has_ended() -> bool:
@@ -95,7 +101,7 @@ async def _check(site: Site) -> int:
 
 
 async def _scan(site: Site) -> int:
-    """A lifecycle rule for which no object is old enough."""
+    """Set a lifecycle rule that expires no object, and wait until it has scanned the bucket."""
 
     async def has_ended() -> bool:
         scan = (await site.read(GetLifecycle(DEFAULT_BUCKET))).scan
@@ -113,7 +119,10 @@ async def _set_rule(site: Site, days: int) -> None:
 
 
 async def _expire(site: Site) -> int:
-    """A lifecycle rule scans all objects, and deletes every tenth one. The cost is counted for each scanned object."""
+    """Set a lifecycle rule that expires every tenth object, and wait until these objects are deleted.
+
+    Returns the number of scanned objects, so the cost is reported per scanned object.
+    """
     target = site.objects - site.objects // 10
     due = await site.built_objects_left() - target
 
@@ -136,4 +145,4 @@ STEPS: dict[str, Callable[[Site], Awaitable[int]]] = {
     "scan": _scan,
     "expire": _expire,
 }
-"""In the order in which they run."""
+"""The benchmark's steps by name, in the order in which they run."""

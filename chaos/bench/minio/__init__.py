@@ -1,1 +1,1 @@
-"""The same workloads on Trilith and on MinIO, with MinIO's own client library."""
+"""Runs the same workloads on Trilith and on MinIO, using MinIO's own client library."""

@@ -25,7 +25,7 @@ _WEED_PORTS = ("s3", "master", "volume", "filer")
 
 
 def versions() -> list[str]:
-    """The releases of both programs. Raises Refused if a program is missing."""
+    """Return the version strings of SeaweedFS and Garage. Raises Refused if one of the programs is missing."""
     return [
         f"SeaweedFS {output_of('weed', 'version').splitlines()[0]}",
         output_of("garage", "--version").split(" [")[0],
@@ -34,7 +34,10 @@ def versions() -> list[str]:
 
 @contextmanager
 def beside_others(folder: Path) -> Iterator[tuple[Store, Store, Store]]:
-    """The three stores with HTTP. Raises Unavailable, and Refused (ProgramFailed)."""
+    """Start Trilith, SeaweedFS and Garage with plain HTTP, and yield the three stores.
+
+    Raises Unavailable if a store does not start, and Refused (ProgramFailed) if a setup command fails.
+    """
     with (
         trilith_server(folder, 1) as (trilith, cluster),
         _seaweedfs(folder / "seaweedfs", cluster) as seaweedfs,
@@ -92,7 +95,8 @@ def _running(
     environ = {"PATH": os.environ["PATH"], "HOME": str(folder), "RUST_LOG": "warn"}
     with (
         (folder / "server.log").open("w") as log,
-        subprocess.Popen(line, env=environ, cwd=folder, stdout=log, stderr=log) as process,  # noqa: S603 - our own
+        # Trusted arguments.
+        subprocess.Popen(line, env=environ, cwd=folder, stdout=log, stderr=log) as process,  # noqa: S603
     ):
         try:
             yield Store(name, access, lambda: {"server": Servers((process.pid,))}), process
@@ -101,7 +105,8 @@ def _running(
 
 
 def _answers(store: Store, process: subprocess.Popen[bytes], folder: Path) -> bool:
-    """Whether the store's port is open. Raises Unavailable (BenchmarkFailed) if its process has ended."""
+    """Return whether the store's port is open. Raises Unavailable (BenchmarkFailed) if the store's process has
+    exited."""
     if process.poll() is not None:
         raise Unavailable(
             "BenchmarkFailed", f"{store.name} did not start: {(folder / 'server.log').read_text()[-1000:]}"

@@ -1,4 +1,5 @@
-"""Starts Trilith and MinIO side by side, on one folder, on four, on one machine with redundancy, or on three hosts."""
+"""Starts Trilith and MinIO side by side in one of four setups: one folder, four folders, a redundant cluster on one
+machine, or three hosts."""
 
 import os
 import secrets
@@ -28,14 +29,14 @@ from cluster.process import read_pid
 BUCKET, CODED_BUCKET = "load", "coded"
 
 ROLES = {"API": ("api",), "members": ("meta",), "chunk daemons": ("chunk",), "others": ("steward", "supervisor")}
-"""Trilith's roles, each with the prefixes of its pid files."""
+"""The kinds of Trilith processes for which CPU time is reported, each with the name prefixes of its pid files."""
 
-_DISKS = 2  # on each host
+_DISKS = 2  # number of disks on each host
 
 
 @dataclass(frozen=True)
 class Store:
-    """A running store, and a function that finds its present processes by role."""
+    """A running S3 store under test. `roles` returns the store's current processes, grouped by role."""
 
     name: str
     access: Access
@@ -44,7 +45,11 @@ class Store:
 
 @contextmanager
 def on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]:
-    """Both stores with HTTPS. The context runs on the first host. Raises Refused (NoNamespaces), Unavailable."""
+    """Start Trilith and MinIO on three hosts with HTTPS, and yield both stores.
+
+    The body of the context runs in the first host's network namespace. Raises Refused (NoNamespaces) if namespaces are
+    unavailable, and Unavailable if a server does not start.
+    """
     first = HOSTS[0]
     certificate, key = _write_certificate(folder / "certificates")
     url = f"https://{address_of(first)}:9000"
@@ -73,7 +78,10 @@ def on_three_hosts(folder: Path) -> Iterator[tuple[Store, Store]]:
 
 @contextmanager
 def on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
-    """Trilith as `trilith up` starts it, and MinIO with four drives, both with HTTP. Raises Unavailable."""
+    """Start Trilith with `trilith up` and MinIO with four drives, both with plain HTTP, and yield both stores.
+
+    Raises Unavailable if a server does not start.
+    """
     with LocalCluster.for_machine(folder / "cluster") as cluster:
         minio = replace(cluster.access(), endpoint=f"http://127.0.0.1:{free_ports(1)[0]}")
         with _server_process(folder, minio, [f"{folder}/minio-{{1...4}}"]) as process:
@@ -83,7 +91,10 @@ def on_one_machine(folder: Path) -> Iterator[tuple[Store, Store]]:
 
 @contextmanager
 def on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]:
-    """`trilith server` and `minio server`, each on `count` folders and with HTTP. Raises Unavailable."""
+    """Start `trilith server` and `minio server`, each on `count` folders with plain HTTP, and yield both stores.
+
+    Raises Unavailable if a server does not start.
+    """
     with trilith_server(folder, count) as (trilith, cluster):
         minio = replace(trilith.access, endpoint=f"http://127.0.0.1:{free_ports(1)[0]}")
         with _server_process(folder, minio, [f"{folder}/minio-{number}" for number in range(1, count + 1)]) as process:
@@ -93,7 +104,7 @@ def on_folders(count: int, folder: Path) -> Iterator[tuple[Store, Store]]:
 
 @contextmanager
 def trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, LocalCluster]]:
-    """`trilith server` on `count` folders, with HTTP. Raises Unavailable."""
+    """Start `trilith server` on `count` folders with plain HTTP. Raises Unavailable if the server does not start."""
     port, console = free_ports(2)
     access = Access(f"http://127.0.0.1:{port}", "benchmark", secrets.token_hex(16))
     drives = [folder / f"trilith-{number}" for number in range(1, count + 1)]
@@ -105,14 +116,18 @@ def trilith_server(folder: Path, count: int) -> Iterator[tuple[Store, LocalClust
 
 def _trilith(access: Access, hosts: Sequence[LocalCluster]) -> Store:
     def roles() -> dict[str, Servers]:
-        configs = (live_config(host.folder) for host in hosts)  # a server on several drives runs from a work folder
+        # A server with several drives keeps its pid files in a separate work folder.
+        configs = (live_config(host.folder) for host in hosts)
         files = [file for config in configs for file in config.path(config.run).glob("*.pid")]
         found = {
             role: Servers.with_children([read_pid(file) for file in files if file.name.startswith(prefixes)])
             for role, prefixes in ROLES.items()
         }
         if missing := [role for role, servers in found.items() if not servers.pids]:
-            raise Unavailable("BenchmarkFailed", f"the CPU time of the role {missing[0]!r} cannot be measured")
+            raise Unavailable(
+                "BenchmarkFailed",
+                f"cannot measure the CPU time of the role {missing[0]!r}: none of its processes was found",
+            )
         return found
 
     return Store("Trilith", access, roles)
@@ -133,13 +148,13 @@ def _server_process(
         "MINIO_ROOT_PASSWORD": access.secret_key,
         "MINIO_UPDATE": "off",
         "MINIO_BROWSER": "off",
-        "MINIO_CI_CD": "1",  # accepts drives that are folders on the system's disk
+        "MINIO_CI_CD": "1",  # makes MinIO accept folders on the system's root drive as drives
     }
     address = access.endpoint.partition("//")[2]
     line = [*program, "server", "--quiet", f"--certs-dir={folder}/certificates", f"--address={address}", *arguments]
     with (
         (folder / "servers.log").open("a") as log,
-        subprocess.Popen(line, env=environ, stdout=log, stderr=log) as process,  # noqa: S603 - our own arguments
+        subprocess.Popen(line, env=environ, stdout=log, stderr=log) as process,  # noqa: S603 - trusted arguments
     ):
         try:
             yield process
@@ -159,7 +174,7 @@ def _is_ready(folder: Path, minio: Access, processes: Sequence[subprocess.Popen[
 
 
 def _write_certificate(folder: Path) -> tuple[Path, Path]:
-    """Write a self-signed certificate for all hosts and its key, under the names that MinIO expects."""
+    """Write one self-signed certificate for all hosts, and its private key, under the file names that MinIO expects."""
     addresses = x509.SubjectAlternativeName([x509.IPAddress(ip_address(address_of(host))) for host in HOSTS])
     certificate, key = self_signed("benchmark", addresses)
     (folder / "CAs").mkdir(parents=True)

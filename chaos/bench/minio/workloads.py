@@ -1,4 +1,4 @@
-"""The workloads, and their measurement with the Go program in `client/`."""
+"""Defines the workloads of `trilith chaos minio`, and measures them with the Go program in `client/`."""
 
 import os
 import subprocess
@@ -18,7 +18,8 @@ from cluster.limits import GIB, KIB, MIB
 
 @dataclass(frozen=True)
 class Workload:
-    """An operation that several clients repeat. The `stored` objects that it reads or deletes are written first."""
+    """An operation that several clients repeat. `stored` is the number of objects that are written beforehand, for the
+    operation to read or delete."""
 
     title: str
     operation: str
@@ -31,7 +32,7 @@ class Workload:
 WORKLOADS = {
     "put-single": Workload("PUT 4 KiB", "put", 1, 4 * KIB),
     "put-small": Workload("PUT 4 KiB", "put", 16, 4 * KIB),
-    "put-trailer": Workload("PUT 4 KiB, as AWS's SDKs send it", "trailer", 16, 4 * KIB),
+    "put-trailer": Workload("PUT 4 KiB, as sent by the AWS SDKs", "trailer", 16, 4 * KIB),
     "get-small": Workload("GET 4 KiB", "get", 16, 4 * KIB, 1000),
     "get-crowd": Workload("GET 4 KiB", "get", 256, 4 * KIB, 1000),
     "connect": Workload("GET 4 KiB, on a new connection", "connect", 16, 4 * KIB, 1000),
@@ -40,20 +41,20 @@ WORKLOADS = {
     "put-packed": Workload("PUT 64 KiB", "put", 16, 64 * KIB),
     "put-medium": Workload("PUT 1 MiB", "put", 16, MIB),
     "get-medium": Workload("GET 1 MiB", "get", 16, MIB, 64),
-    "range": Workload("range of 64 KiB to 1 MiB", "range", 16, 64 * MIB, 1),
+    "range": Workload("ranged GET of 64 KiB to 1 MiB", "range", 16, 64 * MIB, 1),
     "put-large": Workload("PUT 8 MiB", "put", 8, 8 * MIB),
-    "put-coded": Workload("PUT 8 MiB, coded 4+2", "put", 8, 8 * MIB, 0, CODED_BUCKET),
+    "put-coded": Workload("PUT 8 MiB, erasure coding 4+2", "put", 8, 8 * MIB, 0, CODED_BUCKET),
     "get-large": Workload("GET 8 MiB", "get", 8, 8 * MIB, 32),
-    "get-coded": Workload("GET 8 MiB, coded 4+2", "get", 8, 8 * MIB, 32, CODED_BUCKET),
+    "get-coded": Workload("GET 8 MiB, erasure coding 4+2", "get", 8, 8 * MIB, 32, CODED_BUCKET),
     "get-huge": Workload("GET 1 GiB", "get", 1, GIB, 1),
-    "parts": Workload("64 MiB in parts", "parts", 4, 64 * MIB),
+    "parts": Workload("multipart upload of 64 MiB", "parts", 4, 64 * MIB),
     "mixed": Workload("mixed 64 KiB", "mixed", 16, 64 * KIB, 1000),
 }
 
 
 @dataclass(frozen=True)
 class Speed:
-    """Operations per second, and the CPU time of the servers for one operation."""
+    """The measured operations per second, and the servers' CPU time per operation."""
 
     per_s: float
     cpu_ms: float
@@ -61,13 +62,14 @@ class Speed:
 
     @classmethod
     def median_of(cls, rounds: Sequence[Self]) -> Self:
-        """The median of each figure."""
+        """Combine several rounds by taking the median of each field."""
         roles = {role: median(one.cpu_ms_by_role[role] for one in rounds) for role in rounds[0].cpu_ms_by_role}
         return cls(median(one.per_s for one in rounds), median(one.cpu_ms for one in rounds), roles)
 
 
 def build_client(folder: Path) -> Path:
-    """Compile the client into `folder`, and return the program. Raises Refused (ProgramFailed)."""
+    """Compile the Go client into `folder`, and return the executable's path. Raises Refused (ProgramFailed) if the
+    build fails."""
     output_of("go", "build", "-C", Path(__file__).parent / "client", "-buildvcs=false", "-o", folder / "client")
     return folder / "client"
 
@@ -75,9 +77,9 @@ def build_client(folder: Path) -> Path:
 def measure(
     client: Path, store: Store, name: str, seconds: float, around: AbstractContextManager[object] | None = None
 ) -> Speed:
-    """Run one round of a workload, with its timed part inside the context `around`.
+    """Run one round of a workload on a store. The timed part runs inside the context manager `around`.
 
-    Raises Unavailable (BenchmarkFailed) if an operation fails, and OSError if a server has ended.
+    Raises Unavailable (BenchmarkFailed) if an operation fails, and OSError if a server has exited.
     """
     workload, access = WORKLOADS[name], store.access
     line = [str(client), f"-endpoint={access.endpoint}", f"-prefix={name}", f"-duration={seconds:f}s"]
@@ -90,7 +92,7 @@ def measure(
     with subprocess.Popen(line, env=environ, stdin=PIPE, stdout=PIPE, stderr=PIPE, text=True) as process:  # noqa: S603
         try:
             assert process.stdout is not None
-            process.stdout.readline()  # the objects are stored
+            process.stdout.readline()  # waits until the client has stored the initial objects
             with around or nullcontext():
                 before_s = {role: servers.cpu_s() for role, servers in store.roles().items()}
                 output, error = process.communicate("\n")

@@ -40,7 +40,7 @@ def test_an_account_has_operations_and_faults_up_to_the_violation() -> None:
     ]
     lines = describe_keys({"good": history()[:4], "k": history()}, faults, 100.0)
     assert [line for line in lines if line.startswith(("good", "k"))] == [
-        "k: the last of these responses is impossible after the ones before"
+        "k: the last of these responses is impossible after the earlier operations"
     ]
     assert "     6.000 to    7.000 client 7: get returned 1" in lines
     assert "     3.000 to unknown  client 0: put 3" in lines
