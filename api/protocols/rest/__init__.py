@@ -1,1 +1,2 @@
-"""Trilith's own REST API on the object port, with JSON. It calls `api.core.operations`, as the S3 dialect does."""
+"""Trilith's own REST API, which uses JSON and is served on the object port. Like the S3 API, it calls
+`api.core.operations`."""

@@ -1,4 +1,4 @@
-"""Bodies of the native dialect: small request bodies, and responses in JSON."""
+"""Reads small request bodies and builds JSON responses for the REST API."""
 
 import msgspec
 
@@ -19,19 +19,25 @@ _encode = msgspec.json.Encoder().encode
 async def read_json[T](
     request: Request, shape: type[T], bytes_max: int, *, what: str, limit: str = "json_body_bytes_max"
 ) -> T | None:
-    """The body as a `shape`, None if it is empty. Error messages have `what` it is, and `limit`, the name of
-    `bytes_max`. Raises Refused (EntityTooLarge, MalformedJSON)."""
+    """Read the request body, and decode it as JSON of the type `shape`. Return None if the body is empty.
+
+    `what` describes the expected body, and `limit` is the name of the size limit; both are for error messages. Raises
+    Refused: EntityTooLarge if the body exceeds `bytes_max`, MalformedJSON if it is invalid.
+    """
     body = await read_whole(request, bytes_max, limit=limit)
     if not body:
         return None
     try:
         return decode_json(body, shape)
     except ValueError as error:
-        raise Refused("MalformedJSON", f"the body is not the JSON of {what} ({error})") from None
+        raise Refused("MalformedJSON", f"the request body is not valid JSON for {what} ({error})") from None
 
 
 async def read_whole(request: Request, bytes_max: int, *, limit: str = "json_body_bytes_max") -> bytes:
-    """A small body. Raises Refused (EntityTooLarge), Unavailable (SlowDown)."""
+    """Read an entire request body into memory.
+
+    Raises Refused (EntityTooLarge) if it exceeds `bytes_max`, and Unavailable (SlowDown) if no memory is free.
+    """
     size = request.length or 0
     with document_memory.buffer() as body:
         if size <= bytes_max:
@@ -51,23 +57,23 @@ async def read_whole(request: Request, bytes_max: int, *, limit: str = "json_bod
 
 
 def refuse_body(request: Request, what: str) -> None:
-    """Raises Refused (InvalidArgument) if there may be a body."""
+    """Check that the request has no body. Raises Refused (InvalidArgument) if its length is not 0, or is unknown."""
     if request.length != 0:
         raise Refused("InvalidArgument", f"{what} must have no body")
 
 
 def json_response(status: int, value: object, *headers: tuple[str, str]) -> Response:
-    """A response with a value as JSON."""
+    """Return a response with `value` encoded as JSON."""
     body = _encode(value)
     return Response(status, (("content-type", "application/json"), *headers), body, length=len(body))
 
 
 def written_response(written: Written) -> Response:
-    """The response to a request that wrote an object: 201 if the key had none, else 200."""
+    """Return the response for a written object: 201 if the key was new, otherwise 200."""
     headers = version_headers(written.version_id) + encryption_headers(written.encryption)
     return json_response(200 if written.existed else 201, stored(written), ("etag", f'"{written.etag}"'), *headers)
 
 
 def version_headers(version_id: str | None) -> list[tuple[str, str]]:
-    """The header with the version, if its bucket has versions."""
+    """Return a list with the x-version-id header, or an empty list if `version_id` is None."""
     return [] if version_id is None else [("x-version-id", version_id)]

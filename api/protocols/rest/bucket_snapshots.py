@@ -1,4 +1,5 @@
-"""Handlers for the snapshots, the history and the schedules of a bucket, and for what differs between two points."""
+"""REST handlers for a bucket's snapshots, history and snapshot schedules, and for the differences between two points in
+time."""
 
 from api.core.access.authorizer import Authorizer
 from api.core.access.policies.actions import CREATE_SNAPSHOTS, READ_SNAPSHOTS
@@ -22,14 +23,15 @@ from metaraft.protocol.queries.bucket_snapshots import DiffBucket, Difference
 
 
 class SnapshotHandlers:
-    """Requests on the snapshots and history of a bucket."""
+    """REST handlers for the snapshots and the history of a bucket."""
 
     def __init__(self, operations: Operations) -> None:
         self._snapshots = operations.snapshots
         self._buckets = operations.buckets
 
     def routes(self) -> Table:
-        """Their rows in the table of routes. All that can destroy a preserved version needs the same right."""
+        """Return the routes of these handlers. Every operation that can destroy a preserved version needs the same
+        permission."""
         manage = "trilith:ManageSnapshots"
         return {
             "snapshots": {"GET": (READ_SNAPSHOTS, self.get, ()), "POST": (CREATE_SNAPSHOTS, self.take, ())},
@@ -42,7 +44,8 @@ class SnapshotHandlers:
 
     @described("list_snapshots", returns=schema.Past)
     async def get(self, request: NativeRequest) -> Response:
-        """The snapshots, the schedules and the history of a bucket, and what they preserve."""
+        """List the bucket's snapshots, snapshot schedules and history settings, with the amount of data that they
+        preserve."""
         found = await self._snapshots.find(request.bucket, request.call)
         past, bucket = found.past, found.past.bucket
         body = schema.Past(
@@ -57,7 +60,7 @@ class SnapshotHandlers:
 
     @described("take_snapshot", body=schema.NewSnapshot, returns=schema.SnapshotEntry, status=201)
     async def take(self, request: NativeRequest) -> Response:
-        """Take a snapshot: 201."""
+        """Take a snapshot of the bucket. Returns 201."""
         new = await request.json(schema.NewSnapshot, 'like {"label": "before-cleanup"}')
         bucket = (await self._buckets.find(request.bucket, request.call)).bucket
         snapshot = await self._snapshots.take(request.bucket, new.label, request.call)
@@ -65,26 +68,28 @@ class SnapshotHandlers:
 
     @described("remove_snapshot")
     async def remove(self, request: NativeRequest) -> Response:
-        """Remove a snapshot: 204. What only this snapshot preserved is freed in the background."""
+        """Remove a snapshot. Returns 204. Data that only this snapshot preserved is freed in the background."""
         await self._snapshots.change(RemoveSnapshot(request.bucket, request.label), request.call)
         return Response(204)
 
     @described(body=schema.NewHistory)
     async def put_history(self, request: NativeRequest) -> Response:
-        """Keep every state of the bucket for a time: 204. A shorter history loses its older part."""
+        """Keep every state of the bucket for the given time window. Returns 204. Shortening the window discards the
+        older history."""
         new = await request.json(schema.NewHistory, 'like {"window_s": 604800}')
         await self._snapshots.change(SetHistory(request.bucket, 1000 * new.window_s), request.call)
         return Response(204)
 
     @described()
     async def delete_history(self, request: NativeRequest) -> Response:
-        """Turn the history off: 204. What only the history preserved is freed in the background."""
+        """Turn off the bucket's history. Returns 204. Data that only the history preserved is freed in the
+        background."""
         await self._snapshots.change(SetHistory(request.bucket, 0), request.call)
         return Response(204)
 
     @described(body=schema.NewSchedules)
     async def put_schedules(self, request: NativeRequest) -> Response:
-        """Replace all schedules: 204. The snapshots of a removed schedule stay."""
+        """Replace all snapshot schedules of the bucket. Returns 204. The snapshots of a removed schedule are kept."""
         new = await request.json(schema.NewSchedules, 'like {"schedules": [{"every_s": 3600, "keep": 24}]}')
         schedules = tuple(Schedule(1000 * one.every_s, one.keep) for one in new.schedules)
         await self._snapshots.change(SetSchedules(request.bucket, schedules), request.call)
@@ -98,15 +103,16 @@ class SnapshotHandlers:
 
     @described("get_alias", returns=schema.Alias)
     async def alias(self, request: NativeRequest) -> Response:
-        """The alias of a snapshot, or of a time in the history."""
+        """Get the name of the read-only bucket (alias) that shows a snapshot or a time in the history."""
         bucket, point, time_ms = await self._snapshots.locate(request.bucket, point_in(request, "at"), request.call)
         return json_response(200, schema.Alias(alias_of(bucket, point), iso_time(time_ms)))
 
 
 def point_in(request: NativeRequest, name: str) -> str:
-    """The query parameter that names a point. Raises Refused (InvalidArgument)."""
+    """Return the query parameter `name`, which is a snapshot label or a time. Raises Refused (InvalidArgument) if it is
+    missing."""
     if not request.query.get(name):
-        raise Refused("InvalidArgument", f"query parameter {name!r} is missing: it is a snapshot's label, or a time")
+        raise Refused("InvalidArgument", f"query parameter {name!r} is missing; set it to a snapshot label or a time")
     return request.query[name]
 
 
@@ -124,7 +130,8 @@ def _entry(bucket: Bucket, snapshot: Snapshot, held: Usage) -> schema.SnapshotEn
 
 
 class DiffHandler:
-    """Lists differences. That needs the right to list the prefix, and the right to read snapshots."""
+    """The REST handler that lists the differences between two states of a bucket. The caller needs permission to list
+    the prefix and to read snapshots."""
 
     def __init__(self, operations: Operations, authorizer: Authorizer, cursors: Cursors) -> None:
         self._snapshots = operations.snapshots
@@ -134,9 +141,11 @@ class DiffHandler:
 
     @described("list_differences", returns=schema.DifferencePage)
     async def get(self, request: NativeRequest) -> Response:
-        """The keys whose objects differ in content, metadata, tags, ACL or encryption key.
+        """List the keys whose objects differ between two points in time, in content, metadata, tags, ACL or encryption
+        key.
 
-        Also needs `trilith:ReadSnapshots`."""
+        Also needs `trilith:ReadSnapshots`.
+        """
         bucket, query, call = request.bucket, request.query, request.call
         await self._authorizer.require(READ_SNAPSHOTS, bucket, "", call, request.context)
         check_key_part("prefix", prefix := query.get("prefix", ""))

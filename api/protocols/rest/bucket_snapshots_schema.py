@@ -1,4 +1,4 @@
-"""The JSON of a bucket's snapshots and history. Times are in ISO 8601, UTC."""
+"""The JSON types for a bucket's snapshots and history. Times are in ISO 8601, UTC."""
 
 from typing import Annotated, Literal
 
@@ -10,14 +10,15 @@ type Count = Annotated[int, msgspec.Meta(ge=1, le=2**40)]
 
 
 class NewSnapshot(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that takes a snapshot."""
+    """The request body for taking a snapshot."""
 
     label: str
 
 
 class SnapshotEntry(msgspec.Struct):
-    """A snapshot. `alias` is the name of the read-only bucket that shows it. The bucket had `objects` with `bytes`
-    then. Of those, `held_objects` with `held_bytes` are in no other snapshot and have left the bucket."""
+    """A bucket snapshot. `alias` is the name of the read-only bucket that shows it. `objects` and `bytes` are the
+    bucket's usage at that time. `held_objects` and `held_bytes` count the data that has left the bucket and is in no
+    other snapshot."""
 
     label: str
     alias: str
@@ -30,34 +31,35 @@ class SnapshotEntry(msgspec.Struct):
 
 
 class NewHistory(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that sets for how many seconds a bucket keeps every state."""
+    """The request body that sets for how many seconds a bucket keeps its history."""
 
     window_s: Count
 
 
 class History(msgspec.Struct):
-    """A bucket keeps every state for `window_s` seconds. `since` is the earliest time that it can show."""
+    """The history of a bucket. Every state is kept for `window_s` seconds, and `since` is the earliest time that is
+    available."""
 
     window_s: int
     since: str
 
 
 class Schedule(msgspec.Struct, forbid_unknown_fields=True):
-    """Takes a snapshot every `every_s` seconds, and removes all of its own but the newest `keep`."""
+    """A snapshot schedule. It takes a snapshot every `every_s` seconds, and keeps only its newest `keep` snapshots."""
 
     every_s: Count
     keep: Count
 
 
 class NewSchedules(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that replaces all schedules of a bucket."""
+    """The request body that replaces all snapshot schedules of a bucket."""
 
     schedules: list[Schedule]
 
 
 class Past(msgspec.Struct):
-    """The snapshots and history of a bucket, with the oldest snapshot first. `kept_objects` with `kept_bytes` have left
-    the bucket and are still stored; while it is `freeing`, some of them are no longer needed."""
+    """The snapshots (oldest first), schedules and history of a bucket. `kept_objects` and `kept_bytes` count the data
+    that has left the bucket but is still stored. While `freeing` is true, some of that data is waiting to be freed."""
 
     snapshots: list[SnapshotEntry]
     schedules: list[Schedule]
@@ -75,7 +77,8 @@ class Alias(msgspec.Struct):
 
 
 class Difference(msgspec.Struct):
-    """A key whose current object differs between two points. `old` or `new` is null where it has none."""
+    """A key whose object differs between two points in time. `old` or `new` is null if the key had no object at that
+    point."""
 
     key: str
     change: Literal["added", "changed", "deleted"]
@@ -84,14 +87,14 @@ class Difference(msgspec.Struct):
 
 
 class DifferencePage(msgspec.Struct):
-    """One page of differences. It may be short or empty although a `cursor` follows."""
+    """One page of differences. If `cursor` is set, more pages follow, even if this page is empty."""
 
     differences: list[Difference]
     cursor: str | None
 
 
 class KeyErased(msgspec.Struct):
-    """How many previous versions were erased. If `more` are left, send the request again."""
+    """The number of previous versions that were erased. If `more` is true, send the request again to erase the rest."""
 
     versions: int
     more: bool

@@ -1,4 +1,4 @@
-"""Handlers for requests on buckets."""
+"""REST handlers for buckets and their settings."""
 
 from typing import Any, Literal
 
@@ -26,14 +26,15 @@ from metaraft.protocol.model import Scheme
 
 
 class NewScheme(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that says how a bucket stores each chunk: as `copies`, or `coded` like `4+2` or `auto`."""
+    """The request body that sets a bucket's redundancy: either a number of replicas in `copies`, or an erasure coding
+    in `coded`, such as `4+2` or `auto`."""
 
     copies: int | None = None
     coded: str | None = None
 
 
 class NewVersioning(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that sets versioning. Once enabled it can be suspended, but never off again."""
+    """The request body that sets versioning. Once enabled, versioning can be suspended but never turned off."""
 
     versioning: Literal["enabled", "suspended"]
 
@@ -51,19 +52,19 @@ class NewPublicFolder(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class NewCaching(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that changes what caches may keep. What it does not give stays as it is."""
+    """The request body that changes a bucket's caching settings. Omitted fields stay unchanged."""
 
     cache_control: str | None = None
     edge_responses: bool | None = None
 
 
 class NewCompression(schema.BucketCompression, forbid_unknown_fields=True):
-    """The JSON body that replaces the compression. The stored length of an `encrypted` object then shows how well its
-    content compresses."""
+    """The request body that replaces a bucket's compression settings. With `encrypted`, the stored size of an encrypted
+    object reveals how well its content compresses."""
 
 
 class BucketHandlers:
-    """Requests on buckets."""
+    """REST handlers for buckets and their settings."""
 
     def __init__(self, operations: Operations, access: BucketAccess, cursors: Cursors, config: Config) -> None:
         self._buckets = operations.buckets
@@ -76,16 +77,17 @@ class BucketHandlers:
 
     @described("create_bucket", body=NewScheme | None, returns=schema.BucketEntry, status=201)
     async def put(self, request: NativeRequest) -> Response:
-        """Create a bucket: 201."""
-        scheme = await self._scheme(request, "a bucket, whose only field is copies or coded")
+        """Create a bucket. Returns 201."""
+        scheme = await self._scheme(request, "a new bucket, which accepts only the field copies or coded")
         settings = self._access.first_settings()
         if scheme is not None and self._is_server and await self._buckets.level(request.call):
-            settings |= {CHOSEN: b"1"}  # level 0 stands for old members, which may refuse settings
+            settings |= {CHOSEN: b"1"}  # not at feature level 0, where members of an old release may refuse settings
         bucket = await self._buckets.create(request.bucket, request.call, scheme, settings=settings)
         return json_response(201, descriptions.bucket_entry(bucket))
 
     async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
-        """The scheme in the body, if any. Raises Refused (InvalidArgument) if the disks cannot carry it."""
+        """Return the redundancy scheme in the request body, or None. Raises Refused (InvalidArgument) if the cluster's
+        disks cannot support it."""
         body = await request.maybe_json(NewScheme, what) or NewScheme()
         return await self._buckets.scheme(body.copies, body.coded, request.call)
 
@@ -97,31 +99,33 @@ class BucketHandlers:
 
     @described()
     async def plan_bucket(self, request: NativeRequest) -> Response:
-        """Check that the caller could create a bucket with this name and these copies or this coding: 204."""
+        """Check whether the caller could create a bucket with this name and this number of copies or erasure coding.
+        Returns 204 if so."""
         await self._buckets.check_new(request.bucket, await self._scheme_in_query(request), request.call)
         return Response(204)
 
     @described("get_bucket", returns=schema.BucketMetadata)
     async def get(self, request: NativeRequest) -> Response:
-        """A bucket with its usage; also HEAD."""
+        """Get a bucket's settings and usage. HEAD is supported too."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_metadata(found, await self._buckets.disks(request.call)))
 
     @described("delete_bucket")
     async def delete(self, request: NativeRequest) -> Response:
-        """Delete an empty bucket: 204."""
+        """Delete an empty bucket. Returns 204."""
         await self._buckets.delete(request.bucket, request.call)
         return Response(204)
 
     @described(returns=schema.BucketPage)
     async def list_buckets(self, request: NativeRequest) -> Response:
-        """One page of buckets: for root all, for a user its own."""
+        """List one page of buckets. Root sees all buckets, and a user sees their own."""
         query, call = request.query, request.call
         limit = page_limit(query, LIST_LIMIT_MAX)
         owner = call.principal.name if call.principal.kind == "user" else None
         scope = ("buckets", owner or "")
         found = await self._buckets.list(marker(self._cursors, query, scope), limit, call, owner=owner)
-        full = len(found.buckets) == limit  # `next_after` may then be another owner's bucket: do not reveal its name
+        # After a full page, `next_after` may reveal the name of another owner's bucket.
+        full = len(found.buckets) == limit
         last = found.buckets[-1].name if found.more and full else found.next_after
         cursor = None if last is None else self._cursors.seal(scope, last)
         return json_response(
@@ -130,15 +134,15 @@ class BucketHandlers:
 
     @described(returns=schema.BucketCopies)
     async def get_copies(self, request: NativeRequest) -> Response:
-        """The number of replicas or the coding of a bucket, and whether a change is in progress."""
+        """Get a bucket's number of replicas or its erasure coding, and whether a change is in progress."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_copies(found, await self._buckets.disks(request.call)))
 
     @described(body=NewScheme, returns=schema.BucketCopies)
     async def put_copies(self, request: NativeRequest) -> Response:
-        """Change the number of replicas, or the coding. A bucket with snapshots or a history also needs
+        """Change a bucket's number of replicas or its erasure coding. A bucket with snapshots or a history also needs
         `trilith:ManageSnapshots`."""
-        scheme = await self._scheme(request, "a number of copies or a coding")
+        scheme = await self._scheme(request, "a number of copies or an erasure coding")
         if scheme is None:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
         await self._rewrites.set_scheme(request.bucket, scheme, request.call)
@@ -148,7 +152,8 @@ class BucketHandlers:
 
     @described("plan_rewrite", returns=schema.RewritePlan)
     async def plan(self, request: NativeRequest) -> Response:
-        """What another number of replicas or a coding, or encrypting the existing objects, would take."""
+        """Estimate the time and space that it would take to change the number of replicas or the erasure coding, or to
+        encrypt the existing objects."""
         query, scheme = request.query, await self._scheme_in_query(request)
         plan = await self._rewrites.plan(request.bucket, scheme, request.call, encrypt=flag(query, "encrypt"))
         bytes_per_s = self._limits.rewrite_bytes_per_s(plan.pool_disks)
@@ -156,31 +161,31 @@ class BucketHandlers:
 
     @described(status=202)
     async def encrypt_existing(self, request: NativeRequest) -> Response:
-        """Have the plain objects encrypted in the background: 202."""
+        """Start encrypting the bucket's unencrypted objects in the background. Returns 202."""
         await self._rewrites.encrypt_existing(request.bucket, request.call)
         return Response(202, length=0)
 
     @described(returns=schema.BucketCompression)
     async def get_compression(self, request: NativeRequest) -> Response:
-        """Which objects a bucket compresses."""
+        """Get a bucket's compression settings."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_compression(found.bucket))
 
     @described(body=NewCompression, returns=schema.BucketCompression)
     async def put_compression(self, request: NativeRequest) -> Response:
-        """Replace the compression. `encrypted` also needs `s3:PutEncryptionConfiguration`. In a bucket with snapshots
-        or a history, `existing` also needs `trilith:ManageSnapshots`."""
-        what = "the compression of a bucket, with the fields compress, encrypted and existing"
+        """Replace a bucket's compression settings. `encrypted` also needs `s3:PutEncryptionConfiguration`. In a bucket
+        with snapshots or a history, `existing` also needs `trilith:ManageSnapshots`."""
+        what = "a bucket's compression settings, with the fields compress, encrypted and existing"
         body = await request.json(NewCompression, 'like {"compress": true}', what)
         if body.encrypted and not body.compress:
-            raise Refused("InvalidArgument", "encrypted can be true only if compress is true")
+            raise Refused("InvalidArgument", "the field encrypted can be true only if compress is true")
         compression = Compression(body.compress, body.encrypted, body.existing)
         await self._rewrites.set_compression(request.bucket, compression, request.call)
         return json_response(200, body)
 
     @described(returns=schema.BucketVersioning)
     async def get_versioning(self, request: NativeRequest) -> Response:
-        """The versioning state of a bucket."""
+        """Get the versioning state of a bucket."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, schema.BucketVersioning(found.bucket.versioning))
 
@@ -188,21 +193,25 @@ class BucketHandlers:
     async def put_versioning(self, request: NativeRequest) -> Response:
         """Enable or suspend versioning."""
         body = await request.json(
-            NewVersioning, '{"versioning": "enabled"} or "suspended"', "versioning, which is enabled or suspended"
+            NewVersioning,
+            'like {"versioning": "enabled"} or {"versioning": "suspended"}',
+            "the versioning state, which must be enabled or suspended",
         )
         await self._buckets.set_versioning(request.bucket, body.versioning, request.call)
         return json_response(200, schema.BucketVersioning(body.versioning))
 
     @described(returns=schema.BucketCaching)
     async def get_caching(self, request: NativeRequest) -> Response:
-        """The default Cache-Control, and whether edges may answer without the origin."""
+        """Get a bucket's default Cache-Control, and whether edges may serve its objects without contacting the
+        origin."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_caching(found.bucket))
 
     @described(body=NewCaching | None, returns=schema.BucketCaching)
     async def put_caching(self, request: NativeRequest) -> Response:
-        """Change what caches may keep. Edges drop the responses of the bucket, even if nothing changes."""
-        what = "the caching of a bucket, with the fields cache_control and edge_responses"
+        """Change a bucket's caching settings. Edges drop their cached responses for the bucket, even if no setting
+        changes."""
+        what = "a bucket's caching settings, with the fields cache_control and edge_responses"
         body = await request.maybe_json(NewCaching, what) or NewCaching()
         await self._buckets.set_caching(
             SetCaching(request.bucket, body.cache_control, body.edge_responses), request.call
@@ -213,13 +222,13 @@ class BucketHandlers:
 
     @described(returns=dict[str, Any])
     async def get_policy(self, request: NativeRequest) -> Response:
-        """The policy, as it was set."""
+        """Get the bucket policy as it was set."""
         policy = await self._access.policy(request.bucket, request.call)
         return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
 
     @described(body=dict[str, Any], headers=(CONFIRM_REMOVAL,))
     async def put_policy(self, request: NativeRequest) -> Response:
-        """Replace the policy: 204."""
+        """Replace the bucket policy. Returns 204."""
         document = await read_whole(request.http, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
         confirmed = request.headers.get(CONFIRM_REMOVAL, "").lower() == "true"
         await self._access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
@@ -227,18 +236,18 @@ class BucketHandlers:
 
     @described()
     async def delete_policy(self, request: NativeRequest) -> Response:
-        """Delete the policy: 204, also if there is none."""
+        """Delete the bucket policy. Returns 204, even if there is none."""
         await self._access.delete_policy(request.bucket, request.call)
         return Response(204)
 
     @described(returns=AccessReport)
     async def get_access(self, request: NativeRequest) -> Response:
-        """The access mode."""
+        """Get the bucket's access mode: private, public-read or authenticated-read."""
         return json_response(200, await self._access.mode(request.bucket, request.call))
 
     @described(body=NewAccess, returns=AccessReport)
     async def put_access(self, request: NativeRequest) -> Response:
-        """Change the access mode."""
+        """Change the bucket's access mode."""
         what = "an access mode, which is private, public-read or authenticated-read"
         body = await request.json(NewAccess, 'like {"access": "public-read"}', what)
         return json_response(200, await self._access.set_mode(request.bucket, body.access, request.call))
@@ -251,7 +260,7 @@ class BucketHandlers:
 
     @described("make_private", returns=AccessReport)
     async def delete_public(self, request: NativeRequest) -> Response:
-        """Undo that. The report shows what else still opens the folder."""
+        """Make a public folder private again. The response shows any other rules that still make the folder public."""
         return await self._set_public(request, None)
 
     async def _set_public(self, request: NativeRequest, openness: Openness | None) -> Response:

@@ -1,9 +1,10 @@
-"""Cursors of listings: where the next page begins, authenticated so that clients cannot make their own.
+"""Cursors for paginated listings. A cursor specifies where the next page begins, and is authenticated so that clients
+cannot forge one.
 
-A cursor is the marker and a keyed BLAKE3 of it and of the listing's parameters, so it is valid for that listing only.
-All API processes of a cluster share the key, which is derived from the cluster key. While that is replaced there are
-several: the first one authenticates new cursors, and all are accepted. The first release derived its key from the root
-key, so that is accepted too.
+A cursor consists of the marker and a keyed BLAKE3 hash of the marker and the listing's parameters, so it is valid only
+for that listing. All API processes of a cluster share the hash key, which is derived from the cluster key. While the
+cluster key is rotated there are several keys: the first authenticates new cursors, and all are accepted. The first
+release derived its key from the root key, so that key is accepted too.
 """
 
 import base64
@@ -21,25 +22,26 @@ _CURSOR_CHARS_MAX = 4096
 
 
 class Cursors:
-    """Encodes and verifies cursors."""
+    """Encodes and verifies the authenticated cursors of paginated listings."""
 
     def __init__(self, *secrets: bytes) -> None:
         self.replace(*secrets)
 
     def replace(self, *secrets: bytes) -> None:
-        """Use other secrets from now on."""
+        """Replace the secrets from which the cursor keys are derived. The first secret authenticates new cursors."""
         self._keys = [blake3(secret, derive_key_context=_CONTEXT).digest(32) for secret in secrets]
 
     def seal(self, scope: tuple[str, ...], marker: str) -> str:
-        """An opaque cursor. `scope`: the parameters that identify the listing."""
+        """Return an opaque, authenticated cursor for `marker`. `scope` has the parameters that identify the listing."""
         raw = _mac(self._keys[0], scope, marker) + marker.encode()
         return base64.urlsafe_b64encode(raw).decode().rstrip("=")
 
     def open(self, scope: tuple[str, ...], cursor: str) -> str:
-        """The marker. Raises Refused (InvalidCursor)."""
+        """Verify a cursor, and return its marker. Raises Refused (InvalidCursor) if it was not created for this
+        `scope`."""
         try:
             if len(cursor) > _CURSOR_CHARS_MAX:
-                raise ValueError("too long")
+                raise ValueError("the cursor is too long")
             raw = base64.b64decode(cursor + "=" * (-len(cursor) % 4), altchars=b"-_", validate=True)
             marker = raw[_MAC_BYTES:].decode()
         except (binascii.Error, ValueError):

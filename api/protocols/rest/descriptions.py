@@ -1,4 +1,4 @@
-"""Describes buckets, objects, uploads and parts as the JSON types of `api.protocols.rest.schema`."""
+"""Converts buckets, objects, uploads and parts to the JSON types of `api.protocols.rest.schema`."""
 
 import base64
 from collections.abc import Mapping
@@ -46,13 +46,13 @@ from metaraft.protocol.quotas import Quota
 
 
 def hex_of(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:
-    """A full-object checksum in hex, unless it is sealed."""
+    """Return the full-object checksum for `algorithm` in hex, or None if it is missing or encrypted."""
     found = checksums.get(algorithm)
     return None if found is None or found.type != "FULL_OBJECT" else found.value.hex() or None
 
 
 def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
-    """The SHA-256 as the value of Repr-Digest (RFC 9530)."""
+    """Return the object's SHA-256 as a Repr-Digest header value (RFC 9530), or None if it is not available."""
     found = checksums.get("SHA256")
     if found is None or found.type != "FULL_OBJECT" or not found.value:
         return None
@@ -60,8 +60,11 @@ def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
 
 
 def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool) -> ObjectMetadata:
-    """A version with all its metadata. `lock` is the part of its lock that the caller may read, and
-    `is_hidden` says that the caller may not read all parts."""
+    """Return the JSON with all metadata of an object version.
+
+    `lock` is the part of the object lock that the caller may read. `is_hidden` means that the caller may not read all
+    of the lock.
+    """
     version, lock = found.version, lock or Lock()
     retention = lock.retention
     return ObjectMetadata(
@@ -99,7 +102,7 @@ def _encryption(encryption: Encryption) -> ObjectEncryption:
 
 
 def stored(written: Written) -> ObjectStored:
-    """The object that a request wrote."""
+    """Return the JSON for an object that was just written."""
     return ObjectStored(
         bucket=written.bucket,
         key=written.key,
@@ -114,7 +117,7 @@ def stored(written: Written) -> ObjectStored:
 
 
 def entry(listed: ListedObject, *, is_unreadable: bool = False) -> ObjectEntry:
-    """An object in a listing."""
+    """Return the JSON for an object in a listing."""
     return ObjectEntry(
         key=listed.key,
         size=listed.size,
@@ -129,7 +132,7 @@ def entry(listed: ListedObject, *, is_unreadable: bool = False) -> ObjectEntry:
 
 
 def version_entry(listed: ListedVersion) -> VersionEntry:
-    """A version or delete marker in a listing."""
+    """Return the JSON for a version or delete marker in a listing."""
     return VersionEntry(
         key=listed.key,
         version_id=id_of(listed),
@@ -145,7 +148,7 @@ def version_entry(listed: ListedVersion) -> VersionEntry:
 
 
 def bucket_entry(bucket: Bucket) -> BucketEntry:
-    """A bucket without its usage."""
+    """Return the JSON for a bucket, without its usage."""
     locked = msgspec.UNSET if bucket.lock is None else True
     return BucketEntry(
         bucket.name,
@@ -164,17 +167,17 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
 
 
 def bucket_compression(bucket: Bucket) -> BucketCompression:
-    """Which objects a bucket compresses."""
+    """Return the JSON for a bucket's compression settings."""
     return BucketCompression(bucket.compression.plain, bucket.compression.encrypted, bucket.compression.existing)
 
 
 def bucket_caching(bucket: Bucket) -> BucketCaching:
-    """What caches may keep of a bucket."""
+    """Return the JSON for a bucket's caching settings."""
     return BucketCaching(bucket.cache_control, bucket.edge_responses)
 
 
 def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
-    """A bucket with its usage."""
+    """Return the JSON for a bucket, including its usage."""
     return BucketMetadata(
         **msgspec.structs.asdict(bucket_entry(found.bucket)),
         objects=found.usage.objects,
@@ -195,7 +198,11 @@ def _rewriting(found: BucketFound) -> Rewriting | msgspec.UnsetType:
 
 
 def rewrite_plan(plan: Plan, bytes_per_s: int, horizon_s: float) -> RewritePlan:
-    """A plan, for a steward that writes at this rate, and for old files that stay for `horizon_s`."""
+    """Return the JSON for a plan to rewrite a bucket's objects.
+
+    The estimates assume that the steward writes `bytes_per_s`, and that replaced chunks are freed after `horizon_s`
+    seconds.
+    """
     sums, scheme = plan.sums, plan.scheme
     growth = max(0, sums.planned_bytes - sums.stored_bytes)
     return RewritePlan(
@@ -215,13 +222,13 @@ def rewrite_plan(plan: Plan, bytes_per_s: int, horizon_s: float) -> RewritePlan:
 
 
 def rate_limits(rates: Rates | None) -> RateLimits:
-    """The rate limits of a bucket or a user."""
+    """Return the JSON for the rate limits of a bucket or a user."""
     rates = rates or Rates()
     return RateLimits(rates.requests_per_s or None, rates.bytes_per_s or None)
 
 
 def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:
-    """A quota with its usage."""
+    """Return the JSON for a quota and its usage."""
     used, limit = quota.used, quota.limit
     return QuotaEntry(
         quota.kind, quota.name, used.bytes, limit.bytes or None, used.objects, limit.objects or None, upload_bytes
@@ -229,14 +236,14 @@ def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:
 
 
 def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
-    """The number of replicas in a bucket."""
+    """Return the JSON for a bucket's number of replicas or erasure coding."""
     return BucketCopies(
         _copies(found.bucket.scheme), found.converting, disks, _coded(found.bucket.scheme), _rewriting(found)
     )
 
 
 def bucket_lock(lock: BucketLock | None) -> ObjectLock:
-    """The object lock of a bucket."""
+    """Return the JSON for a bucket's object lock configuration."""
     if lock is None or (default := lock.default) is None:
         return ObjectLock(lock is not None, None)
     return ObjectLock(enabled=True, default=DefaultRetention(default.mode, default.days, default.years))
@@ -251,12 +258,12 @@ def _copies(scheme: Scheme) -> int | None:
 
 
 def upload_entry(bucket: str, upload: Upload) -> UploadEntry:
-    """An upload without its parts."""
+    """Return the JSON for a multipart upload, without its parts."""
     return UploadEntry(upload_id(upload.upload_id), bucket, upload.key, iso_time(upload.created_ms))
 
 
 def upload_metadata(bucket: str, listed: PartsListed, cursor: str | None) -> UploadMetadata:
-    """An upload with one page of its parts."""
+    """Return the JSON for a multipart upload with one page of its parts."""
     upload = listed.upload
     return UploadMetadata(
         **msgspec.structs.asdict(upload_entry(bucket, upload)),
@@ -269,7 +276,7 @@ def upload_metadata(bucket: str, listed: PartsListed, cursor: str | None) -> Upl
 
 
 def part_entry(number: int, part: PartHead | PartStored) -> PartEntry:
-    """A part of an upload."""
+    """Return the JSON for a part of a multipart upload."""
     return PartEntry(
         number=number,
         size=part.size,

@@ -1,4 +1,5 @@
-"""The native REST dialect: authentication, routing, authorization, handlers, errors as JSON."""
+"""The entry point of the REST API: authenticates, routes and authorizes requests, runs their handlers, and returns
+errors as JSON."""
 
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping
@@ -60,25 +61,27 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
 type Signed = Callable[[Request], Awaitable[tuple[Principal, Request, Context]]]
-"""Authenticates a request by its AWS signature. Returns the request with the body that was signed."""
+"""A function that authenticates a request by its AWS signature. It returns the caller, the request with its verified
+body, and the policy context."""
 
 _OF_SIGNATURES = ("ExpiredToken", "InvalidAccessKeyId", "InvalidToken", "RequestTimeTooSkewed", "SignatureDoesNotMatch")
-"""Refusals of an AWS signature that have the status 403, as in S3."""
+"""The error codes of AWS signature checks that get the status 403, as in S3."""
 
 _OF_VERSION = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s3:DeleteObjectVersion"}
-"""The action if the request names a version."""
+"""Maps an action to the action that applies instead if the request specifies a version."""
 
 _OF_LOCKS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
-"""Actions that their handlers authorize, when they know the lock."""
+"""The object lock actions. Their handlers do the authorization, because policies may depend on the lock in the body."""
 
 _OF_JOBS = ("jobs", "jobs_plan", "job")
-"""Paths whose handlers authorize them, when they know the job."""
+"""The routes for jobs. Their handlers do the authorization, because it depends on the job."""
 
 _OF_HANDLERS = (*_OF_JOBS, "links", "link")
-"""All paths whose handlers authorize them."""
+"""The routes whose handlers do the authorization for all methods."""
 
 _OF_INVENTORY = ("inventory", "PUT")
-"""The request that its handler authorizes, when it knows the fields of the reports."""
+"""The route and method for setting an inventory. Its handler does the authorization, because it depends on the report
+fields in the body."""
 
 _KEY_IN_QUERY = frozenset(
     {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_OF_LOCKS}
@@ -89,17 +92,17 @@ _OF_ADMINISTRATORS = {
     "limits": "trilith:ManageQuotas",
     "replication": "trilith:ManageTargets",
 }
-"""The actions that give a PUT the powers of the root key."""
+"""For each route, the administrative action that lets a caller make a PUT with the same privileges as the root key."""
 
 _BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
-"""Condition keys by query parameter."""
+"""Maps a query parameter to its policy condition key."""
 
 _CREATES_OBJECT = {"object": "true", "upload": "true", "uploads": "false", "part": "false"}
-"""`s3:ObjectCreationOperation` by the kind of path, where the action is `s3:PutObject`."""
+"""The value of the condition key `s3:ObjectCreationOperation` for each route whose action is `s3:PutObject`."""
 
 
 class NativeDialect:
-    """Handles requests of the native dialect. TrilithErrors become responses."""
+    """Handles REST API requests, and converts each TrilithError to a JSON response."""
 
     def __init__(
         self, authenticator: Authenticator, authorizer: Authorizer, table: Table, signed: Signed | None, limits: Limits
@@ -111,14 +114,14 @@ class NativeDialect:
         self.table = table
 
     async def handle(self, request: Request) -> Response:
-        """The response to a request."""
+        """Handle a REST request. Errors are returned as responses, not raised."""
         try:
             return await self._answer(request)
         except TrilithError as error:
             return error_response(error, request.request_id)
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
-        """The response to a request that failed with this error before it reached a dialect."""
+        """Return the JSON error response for a request that failed before it was dispatched."""
         del method, path
         return error_response(error, request_id)
 
@@ -169,7 +172,8 @@ class NativeDialect:
             raise
 
     async def _transaction(self, request: Request) -> Response:
-        """A request for a transaction. It needs a key, and its handler authorizes each operation."""
+        """Authenticate a transaction request, and run its handler, which authorizes each operation. Anonymous requests
+        are refused."""
         methods = self.table["transactions"]
         if self._signed is not None and request.headers.get("authorization", "").lstrip()[:3].upper() == "AWS":
             try:
@@ -193,8 +197,9 @@ class NativeDialect:
         return await methods[request.method][1](native)
 
     def _without_route(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
-        """The OpenAPI document. Raises Refused for every other request."""
-        if principal.kind == "anonymous":  # do not reveal paths without authorization
+        """Handle a request that matches no route: serve the OpenAPI document at `/openapi.json`, and raise Refused for
+        anything else."""
+        if principal.kind == "anonymous":  # do not reveal to anonymous callers which paths exist
             raise denied(principal, "")
         if (request.method, request.path) != ("GET", b"/openapi.json"):
             raise no_route(request, methods, PREFIXES)
@@ -214,20 +219,29 @@ class NativeDialect:
             for method, (action, handler, query) in methods.items()
             if (operation := operation_of(handler)) is not None
         ]
-        text = "Buckets and objects of a Trilith cluster. It is served on the object port, by default 9000."
+        text = (
+            "Manage the buckets and objects of a Trilith cluster. This API is served on the object port, "
+            "by default 9000."
+        )
         return document("Trilith REST API", text, routes, ErrorBody)
 
     async def _note_administrator(self, target: Target, call: Call, context: Context) -> None:
-        """Mark the call as an operator's if it is one. Raises Refused (AccessDenied) if a quota's is not."""
+        """Record in `call` that the caller is an administrator for this route, if so.
+
+        Raises Refused (AccessDenied) if any other caller tries to change a quota or a rate limit.
+        """
         with suppress_refused("AccessDenied"):
             await self._authorizer.administrators.require(_OF_ADMINISTRATORS[target], call, context)
         if target in ("quota", "limits"):
-            require_operator(call)  # first, because the refusal of an action of S3 suggests that it would suffice
+            require_operator(call)  # checked first, because a denied S3 action would suggest that granting it is enough
 
     async def _authorize(
         self, request: NativeRequest, target: Target, action: str, version: Which | None
     ) -> ObjectToCopy | None:
-        """Returns the source if the request is a copy. Raises Refused, Unavailable."""
+        """Authorize the request. If it is a copy, also authorize reading the source, and return the source.
+
+        Raises Refused if access is denied, and Unavailable if the rules cannot be read.
+        """
         require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
         bucket, key = request.bucket, request.key
         try:
@@ -236,7 +250,8 @@ class NativeDialect:
             else:
                 await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))
         except Refused as error:
-            if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":  # wget waits for a challenge
+            # 401 instead of 404, because wget sends credentials only after a challenge.
+            if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":
                 raise denied(call.principal, "") from None
             raise
         if needs_read(action, headers):
@@ -255,7 +270,7 @@ def _in_table(operation: Operation, method: str, query: tuple[str, ...]) -> Oper
 
 
 def _tag(target: Target) -> str:
-    """The group of a route in the OpenAPI document."""
+    """Return the tag under which the OpenAPI document groups a route."""
     if target in ("uploads", "upload", "part"):
         return "uploads"
     if target in _OF_JOBS:
@@ -268,14 +283,15 @@ def _tag(target: Target) -> str:
 
 
 def _facts(request: Request, target: Target, action: str, query: Mapping[str, str]) -> Facts:
-    """The condition keys of a request: those that the same request has in S3."""
+    """Return the values of the policy condition keys for a REST request. They are the same as for the equivalent S3
+    request."""
     facts = {_BY_PARAMETER[name]: value for name, value in query.items() if name in _BY_PARAMETER}
     if action == "s3:PutObject":
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[target]
         keys = (*ENCRYPTION_KEYS, f"s3:{STORAGE_CLASS}")
         facts |= {key: value for key in keys if (value := request.headers.get(key.removeprefix("s3:")))}
     if COPY_SOURCE in request.headers:
-        with suppress(Refused):  # the handler refuses it
+        with suppress(Refused):  # an invalid copy source is refused later
             facts["s3:x-amz-copy-source"] = "/".join(copy_source(request.headers[COPY_SOURCE]))
         if METADATA_DIRECTIVE in request.headers:
             facts["s3:x-amz-metadata-directive"] = request.headers[METADATA_DIRECTIVE].upper()
@@ -286,12 +302,12 @@ def _bucket_name(raw: bytes) -> str:
     try:
         return unquote_to_bytes(raw).decode()
     except UnicodeDecodeError:
-        raise Refused("InvalidBucketName", "the bucket name is not UTF-8") from None
+        raise Refused("InvalidBucketName", "the bucket name is not valid UTF-8") from None
 
 
 def _key_in(query: Mapping[str, str]) -> str:
     if "key" not in query:
-        raise Refused("InvalidArgument", "query parameter 'key' is missing: it names the object")
+        raise Refused("InvalidArgument", "query parameter 'key' is missing; set it to the object's key")
     return decode_key(query["key"].encode())
 
 
@@ -304,7 +320,8 @@ def compose_native(
     signed: Signed | None = None,
     more: Table | None = None,
 ) -> NativeDialect:
-    """The dialect over the operations, with its table of routes and `more` rows. `signed` is for transactions."""
+    """Build the REST API with all its routes, plus the additional routes in `more`. `signed` authenticates transactions
+    that have an AWS signature."""
     limits = config.limits
     buckets = BucketHandlers(operations, access, cursors, config)
     listings = ListingHandlers(operations.listing, cursors)

@@ -1,5 +1,5 @@
-"""Handlers for the default encryption of a bucket. Objects and uploads take the headers of
-`api.core.encryption.headers`."""
+"""REST handlers for the default encryption of a bucket. To encrypt a single object or upload, clients send the headers
+in `api.core.encryption.headers`."""
 
 from dataclasses import dataclass
 
@@ -16,24 +16,24 @@ from metaraft.protocol.encryption import BucketEncryption
 
 @dataclass(frozen=True, slots=True)
 class EncryptionHandlers:
-    """Requests on the encryption of a bucket's new objects."""
+    """REST handlers for the default encryption of a bucket's new objects."""
 
     buckets: Buckets
     rewrites: Rewrites
 
     @described("get_encryption", returns=DefaultEncryption)
     async def get(self, request: NativeRequest) -> Response:
-        """The default encryption, whose mode is null if the bucket has none."""
+        """Get the bucket's default encryption. `mode` is null if the bucket has none."""
         found = await self.buckets.find(request.bucket, request.call)
         return json_response(200, default_encryption(found.bucket.encryption))
 
     @described("put_encryption", body=DefaultEncryption, returns=DefaultEncryption)
     async def put(self, request: NativeRequest) -> Response:
         """Replace the default encryption."""
-        what = "mode, which is SSE-S3, SSE-KMS or null"
+        what = "a default encryption, whose mode must be SSE-S3, SSE-KMS or null"
         body = await request.json(DefaultEncryption, 'like {"mode": "SSE-S3"}', what)
         if body.key and body.mode != "SSE-KMS":
-            raise Refused("InvalidArgument", "only the mode SSE-KMS has a key")
+            raise Refused("InvalidArgument", "a key can be specified only with the encryption mode SSE-KMS")
         await self.buckets.require_key(body.key or "", request.call)
         blocks = body.block_customer_keys or None
         match body.mode:
@@ -48,13 +48,13 @@ class EncryptionHandlers:
 
     @described("delete_encryption")
     async def delete(self, request: NativeRequest) -> Response:
-        """Leave new objects plain: 204."""
+        """Remove the default encryption, so that new objects are stored unencrypted. Returns 204."""
         await self.buckets.set_encryption(request.bucket, None, request.call)
         return Response(204)
 
 
 def default_encryption(encryption: BucketEncryption | None) -> DefaultEncryption:
-    """The default encryption of a bucket as JSON has it."""
+    """Return the JSON for a bucket's default encryption."""
     found = encryption or BucketEncryption()
     return DefaultEncryption(
         None if found.mode is None else "SSE-S3" if found.mode == "s3" else "SSE-KMS",

@@ -1,4 +1,4 @@
-"""Errors in the native dialect: the HTTP status of each error code, and the JSON."""
+"""Error responses of the REST API: the HTTP status for each error code, and the JSON body."""
 
 from collections.abc import Iterable
 
@@ -90,7 +90,7 @@ STATUS: dict[str, int] = {
     "WrongClusterKey": 503,
     "WrongCustomerKey": 403,
 }
-"""Codes whose status is not that of their kind."""
+"""The HTTP status for each error code that does not use the default status of its kind (KIND_STATUS)."""
 
 KIND_STATUS: dict[Kind, int] = {"refused": 400, "unavailable": 503, "outcome_unknown": 503, "corrupt": 500}
 
@@ -106,17 +106,18 @@ _RETRY_AFTER_S = 1
 
 
 def status_of(error: TrilithError) -> int:
-    """The HTTP status of an error."""
+    """Return the HTTP status for an error."""
     return STATUS.get(error.code, KIND_STATUS[error.kind])
 
 
 def error_code(error: TrilithError) -> str:
-    """The code in the response: a single one for all unknown outcomes, whatever the cause."""
+    """Return the error code for the response. All errors with an unknown outcome get OutcomeUnknown, whatever their
+    cause."""
     return "OutcomeUnknown" if error.kind == "outcome_unknown" else error.code
 
 
 def error_response(error: TrilithError, request_id: str) -> Response:
-    """The response for an error."""
+    """Return the JSON response for an error."""
     status = status_of(error)
     code = error_code(error)
     detail = error.detail or {}
@@ -129,16 +130,16 @@ def error_response(error: TrilithError, request_id: str) -> Response:
         wait = _RETRY_AFTER_S if error.retry_after_s is None else max(1, round(error.retry_after_s))
         headers.append(("retry-after", str(wait)))
     headers += [(header, detail[name]) for name, header in _DETAIL_HEADERS if name in detail]
-    if status == 405 and "allow" not in detail:  # a delete marker, which can only be deleted
+    if status == 405 and "allow" not in detail:  # the version is a delete marker, which only allows DELETE
         headers.append(("allow", "DELETE"))
     return Response(status, tuple(headers), body, length=len(body), error_code=code)
 
 
 def no_route(request: Request, methods: Iterable[str], prefixes: Iterable[bytes]) -> Refused:
-    """The error for a path that does not exist, or for a method that is not one of the path's `methods`."""
+    """Return the error for an unknown path, or for a method that is not among the path's `methods`."""
     shown, allowed = request.path[:200].decode("latin-1"), ", ".join(sorted(methods))
     if allowed:
-        message = f"{request.method} is not possible on {shown!r}; allowed: {allowed}"
+        message = f"the method {request.method} is not allowed on {shown!r}; allowed: {allowed}"
         return Refused("MethodNotAllowed", message, detail={"allow": allowed})
     paths = " or ".join(prefix.decode() for prefix in prefixes)
     return Refused("NoSuchPath", f"there is nothing at {shown!r}; paths begin with {paths}")

@@ -1,11 +1,12 @@
-"""Handlers for the change feed of a bucket, and their documents.
+"""REST handlers and JSON types for the change feed of a bucket.
 
-A cursor names the cluster, the bucket and a revision. It is not signed, because it grants nothing and must outlive a
-change of the cluster key. A cluster that was restored from a backup has a new id, and so accepts no earlier cursor.
+A cursor identifies the cluster, the bucket and a revision. It is not signed, because it grants nothing and must stay
+valid when the cluster key changes. A cluster that was restored from a backup has a new id, and so accepts no earlier
+cursor.
 
-Everybody may list a public bucket, but must not learn what it had while it was private. So a reader of such a bucket
-that lacks `_PAST_ACTIONS` begins at the present. Its cursors have a signed suffix with the access revision, and expire
-when the bucket's rules change.
+Anybody may list a public bucket, but must not find out what it contained while it was private. So a guest (a reader of
+such a bucket who lacks `_PAST_ACTIONS`) gets only the changes from now on. A guest's cursors have a signed suffix with
+the revision of the access rules, and expire when the bucket's rules change.
 """
 
 import re
@@ -32,22 +33,22 @@ from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
 
 WAIT_S, WAIT_S_MAX = 20, 50
-"""How long a request waits for a change, by default and at most: proxies give up after a minute."""
+"""The default and the maximum time that a request waits for a change. Proxies time out after a minute."""
 
 _CURSOR = re.compile(r"([0-9a-f]{8}\.[0-9a-f]{1,15})\.([1-9a-f][0-9a-f]{0,14})(?:\.([\w-]+))?")
 
 _PAST_ACTIONS = ("s3:ListBucketVersions", ORIGIN_ACTION)
-"""Either lets a caller read all changes of a public bucket."""
+"""The actions that allow a caller to read the past changes of a public bucket. Either action is enough."""
 
 
 class NewFeed(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that switches a feed on or off."""
+    """The request body that switches a bucket's change feed on or off."""
 
     feed: bool
 
 
 class FeedHandlers:
-    """Requests on the feeds of the cluster `cluster_id`."""
+    """REST handlers for the change feeds of buckets. `cluster_id` ties cursors to this cluster."""
 
     def __init__(self, feeds: Feeds, authorizer: Authorizer, cursors: Cursors, cluster_id: str) -> None:
         self._cursors = cursors
@@ -57,7 +58,7 @@ class FeedHandlers:
 
     @described("get_feed", returns=BucketFeed)
     async def get(self, request: NativeRequest) -> Response:
-        """Whether the feed is on, why, and what it stores."""
+        """Get the state of the bucket's change feed: whether it is on, what keeps it on, and how much it stores."""
         state = await self._feeds.state(request.bucket, request.call)
         if state is None:
             return json_response(200, BucketFeed(feed=False))
@@ -67,19 +68,22 @@ class FeedHandlers:
 
     @described("put_feed", body=NewFeed, returns=BucketFeed)
     async def put(self, request: NativeRequest) -> Response:
-        """Switch the feed on or off."""
-        body = await request.json(NewFeed, '{"feed": true} or false', "a feed, whose only field is feed")
+        """Switch the bucket's change feed on or off."""
+        body = await request.json(
+            NewFeed, 'like {"feed": true} or {"feed": false}', "the change feed setting, whose only field is feed"
+        )
         await self._feeds.switch(request.bucket, request.call, on=body.feed)
         return await self.get(request)
 
     @described("list_changes", returns=ChangePage)
     async def changes(self, request: NativeRequest) -> Response:
-        """The next changes. The response waits for one, and has none if `wait` seconds have passed."""
+        """List the next changes of the bucket. If there are none, the request waits up to `wait` seconds, and then
+        returns an empty page."""
         call, since = request.call, request.query.get("since")
         limit, wait_s = _number(request, "limit", 1, LIST_LIMIT_MAX), _number(request, "wait", 0, WAIT_S_MAX, WAIT_S)
         prefix = request.query.get("prefix", "")
         if len(prefix.encode()) > KEY_BYTES_MAX:
-            raise Refused("InvalidArgument", f"a prefix has at most {KEY_BYTES_MAX} bytes")
+            raise Refused("InvalidArgument", f"the prefix must not exceed {KEY_BYTES_MAX} bytes")
         bucket = await self._feeds.bucket(request.bucket, call)
         is_guest = await self._is_guest(request)
         since = None if is_guest and since == "start" else since
@@ -89,10 +93,12 @@ class FeedHandlers:
             found = await self._feeds.changes(bucket, query, wait_s, call)
         except Refused as error:
             if error.code == "FeedOff" and query.after not in (None, OLDEST):
-                raise Refused("CursorExpired", f"{error.message}, so it lacks the changes after the cursor") from None
+                raise Refused(
+                    "CursorExpired", f"{error.message}, so the changes after the cursor were not recorded"
+                ) from None
             raise
         if admitted is not None and not self._authorizer.has_same_rules(bucket.name, admitted):
-            raise Refused("CursorExpired", "the access rules of the bucket have changed since the cursor")
+            raise Refused("CursorExpired", "the access rules of the bucket have changed since the cursor was issued")
         cursor = partial(self._guests_cursor, self._authorizer.revision) if is_guest else self._cursor
         name = ObjectName(request.bucket, "")
         with_origin = bool(found.changes) and await self._authorizer.allows(ORIGIN_ACTION, name, call, request.context)
@@ -103,7 +109,8 @@ class FeedHandlers:
         return json_response(200, page, ("cache-control", "no-store"))
 
     async def _is_guest(self, request: NativeRequest) -> bool:
-        """Whether the caller may owe its right to the bucket being public."""
+        """Return whether the caller is a guest: someone who may have access only because the bucket is public, and may
+        not read its past changes."""
         call, name = request.call, request.bucket
         access = report(await self._authorizer.check(name, call, lambda _: None), name)
         is_public = access.access != "private" or any(one.certain for one in access.still_public)
@@ -115,27 +122,37 @@ class FeedHandlers:
         return True
 
     def _admitted_at(self, since: str | None) -> int:
-        """The access revision at which a guest got its cursor. Raises Refused (CursorExpired)."""
+        """Return the revision of the access rules at which a guest's cursor was issued. Raises Refused (CursorExpired)
+        if `since` is not a guest cursor."""
         if since is None:
             return self._authorizer.revision
         cursor, _, suffix = since.rpartition(".")
         with suppress_refused("InvalidCursor"):
             return int(self._cursors.open(("feed", cursor), suffix))
-        raise Refused("CursorExpired", f"the earlier changes of a public bucket need the right {_PAST_ACTIONS[0]}")
+        raise Refused(
+            "CursorExpired",
+            f"reading the earlier changes of a public bucket requires the permission {_PAST_ACTIONS[0]}",
+        )
 
     def _guests_cursor(self, access_revision: int, bucket: Bucket, revision: int) -> str:
         cursor = self._cursor(bucket, revision)
         return f"{cursor}.{self._cursors.seal(('feed', cursor), str(access_revision))}"
 
     def _start(self, bucket: Bucket, since: str | None) -> tuple[int | None, int | None]:
-        """The revision or the time that `since` names. Raises Refused (InvalidCursor, CursorExpired)."""
+        """Parse `since` into (revision, time in milliseconds), of which at most one is set.
+
+        Raises Refused: InvalidCursor if it is malformed, CursorExpired if it belongs to another bucket or cluster.
+        """
         if since is None:
             return None, None
         if since == "start":
             return OLDEST, None
         if (cursor := _CURSOR.fullmatch(since)) is not None:
             if cursor[1] != self._feed_id(bucket):
-                message = "the cursor is of another bucket, of a deleted one, or from before a backup was restored"
+                message = (
+                    "the cursor belongs to another bucket or a deleted bucket, or was issued before a backup was "
+                    "restored"
+                )
                 raise Refused("CursorExpired", message)
             return int(cursor[2], 16), None
         if (since_ms := parse_iso_ms(since)) is None:

@@ -1,7 +1,7 @@
-"""Headers and query parameters of the native dialect: digests, metadata, copy sources, numbers. Pure.
+"""Parses the headers and query parameters of the REST API: digests, metadata, copy sources and numbers. Does no I/O.
 
-Digests: Content-MD5 (RFC 1864), Digest (RFC 3230) and Repr-Digest or Content-Digest (RFC 9530). Of the latter three
-only sha-256 is verified; other algorithms are ignored, as both RFCs require.
+The supported digests are Content-MD5 (RFC 1864), Digest (RFC 3230), and Repr-Digest or Content-Digest (RFC 9530). In
+the last three, only sha-256 is verified. Other algorithms are ignored, as both RFCs require.
 """
 
 import base64
@@ -34,7 +34,8 @@ _STRUCTURED_BYTES = re.compile(r":([A-Za-z0-9+/]*={0,2}):")
 
 
 def expected_digests(headers: Mapping[str, str]) -> ExpectedDigests:
-    """The digests that the body must have. Raises Refused (InvalidDigest)."""
+    """Return the digests that the headers state for the body. Raises Refused (InvalidDigest) if they are malformed or
+    contradict each other."""
     if not any(name in headers for name in _DIGEST_HEADERS):
         return _NO_DIGESTS
     md5 = headers.get("content-md5")
@@ -45,7 +46,9 @@ def expected_digests(headers: Mapping[str, str]) -> ExpectedDigests:
             continue
         found = _sha256_of(name, value)
         if found is not None and sha256 is not None and found != sha256:
-            raise Refused("InvalidDigest", f"{name} contradicts another SHA-256 of the same request")
+            raise Refused(
+                "InvalidDigest", f"the SHA-256 in the header {name} differs from the SHA-256 in another digest header"
+            )
         sha256 = found or sha256
     digests: dict[ChecksumAlgorithm, bytes] = {} if md5 is None else {"MD5": _decode("content-md5", md5, 16)}
     return ExpectedDigests(digests if sha256 is None else {**digests, "SHA256": sha256})
@@ -79,7 +82,10 @@ def _decode(name: str, text: str, size: int) -> bytes:
 
 
 def description(headers: Mapping[str, str], limits: Limits) -> Description:
-    """Content type, stored headers and user metadata. Raises Refused (MetadataTooLarge, InvalidHeader)."""
+    """Parse an object's content type, stored headers and user metadata from the request headers.
+
+    Raises Refused (MetadataTooLarge, InvalidHeader) if the user metadata is too large or has an empty name.
+    """
     metadata: dict[str, str] = {}
     size = 0
     for name, value in headers.items():
@@ -92,7 +98,8 @@ def description(headers: Mapping[str, str], limits: Limits) -> Description:
     if size > limits.user_metadata_bytes_max:
         raise Refused(
             "MetadataTooLarge",
-            f"user metadata has {size} bytes; names and values together may have {limits.user_metadata_bytes_max}",
+            f"user metadata has {size} bytes; names and values together must not exceed "
+            f"{limits.user_metadata_bytes_max}",
             limit={"user_metadata_bytes_max": limits.user_metadata_bytes_max},
         )
     stored = {name: headers[name] for name in STORED_HEADERS if name in headers}
@@ -100,18 +107,20 @@ def description(headers: Mapping[str, str], limits: Limits) -> Description:
 
 
 def body_size(length: int | None, limits: Limits) -> int | None:
-    """The Content-Length of a body. Raises Refused (EntityTooLarge)."""
+    """Return the Content-Length after checking it against the limit for one PUT. Raises Refused (EntityTooLarge) if it
+    is larger."""
     if length is not None and length > limits.put_bytes_max:
         raise Refused(
             "EntityTooLarge",
-            f"the body has {length} bytes; one request may carry {limits.put_bytes_max}",
+            f"the body has {length} bytes; one request may upload at most {limits.put_bytes_max}",
             limit={"put_bytes_max": limits.put_bytes_max},
         )
     return length
 
 
 def copy_source(value: str) -> tuple[str, str]:
-    """Bucket and key of X-Copy-Source. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey)."""
+    """Parse X-Copy-Source into a bucket and a key. Raises Refused (InvalidArgument, KeyTooLong, InvalidKey) if it is
+    invalid."""
     raw_bucket, _, raw_key = value.removeprefix("/").partition("/")
     if not raw_bucket or not raw_key:
         raise Refused("InvalidArgument", f"x-copy-source {value[:200]!r} is not BUCKET/KEY (percent-encoded)")
@@ -123,13 +132,15 @@ def copy_source(value: str) -> tuple[str, str]:
 
 
 def copied(headers: Mapping[str, str]) -> ObjectToCopy:
-    """The source in X-Copy-Source and X-Copy-Source-Version. Raises what `copy_source` and `parse_version` do."""
+    """Return the source object that X-Copy-Source and X-Copy-Source-Version specify. Raises the errors of `copy_source`
+    and `parse_version`."""
     version = headers.get(COPY_SOURCE_VERSION)
     return ObjectToCopy(*copy_source(headers[COPY_SOURCE]), None if version is None else parse_version(version))
 
 
 def replaces_metadata(headers: Mapping[str, str]) -> bool:
-    """Whether a copy gets its metadata from the request. Raises Refused (InvalidArgument)."""
+    """Return whether a copy gets its metadata from the request instead of the source. Raises Refused (InvalidArgument)
+    for an unknown directive."""
     directive = headers.get(METADATA_DIRECTIVE, "COPY").upper()
     if directive not in ("COPY", "REPLACE"):
         raise Refused("InvalidArgument", f"x-metadata-directive is {directive[:40]!r}; it must be COPY or REPLACE")
@@ -137,7 +148,7 @@ def replaces_metadata(headers: Mapping[str, str]) -> bool:
 
 
 def idempotency_key(headers: Mapping[str, str]) -> str | None:
-    """The idempotency key. Raises Refused (InvalidArgument)."""
+    """Return the Idempotency-Key header, or None. Raises Refused (InvalidArgument) if it is empty or too long."""
     value = headers.get("idempotency-key")
     if value is not None and not 1 <= len(value) <= IDEMPOTENCY_KEY_CHARS_MAX:
         raise Refused(
@@ -149,7 +160,8 @@ def idempotency_key(headers: Mapping[str, str]) -> str | None:
 
 
 def page_limit(query: Mapping[str, str], most: int) -> int:
-    """The `limit` of a listing. Raises Refused (InvalidArgument)."""
+    """Return the page size in the `limit` parameter, by default `most`. Raises Refused (InvalidArgument) unless it is
+    between 1 and `most`."""
     text = query.get("limit")
     if text is None:
         return most
@@ -161,12 +173,13 @@ def page_limit(query: Mapping[str, str], most: int) -> int:
 
 
 def named_version(query: Mapping[str, str]) -> Which | None:
-    """The requested version of an object, None for the current one. Raises Refused (InvalidArgument)."""
+    """Return the version that the `version` parameter selects, or None for the current version. Raises Refused
+    (InvalidArgument) for an invalid id."""
     return None if "version" not in query else parse_version(query["version"])
 
 
 def part_number(text: str) -> int:
-    """The number of a part in a path. Raises Refused (BadPartNumber)."""
+    """Parse the part number in a path. Raises Refused (BadPartNumber) if it is not a number."""
     if not (text.isascii() and text.isdigit() and len(text) <= 9):
         raise Refused(
             "BadPartNumber",
@@ -177,7 +190,8 @@ def part_number(text: str) -> int:
 
 
 def known_parameters(query: Mapping[str, str], *names: str) -> None:
-    """Raises Refused (InvalidArgument) for any other parameter: it may be a misspelt one."""
+    """Check that the query has only the parameters `names`, so that a misspelt parameter is not ignored. Raises Refused
+    (InvalidArgument) otherwise."""
     for name in query:
         if name not in names:
             allowed = ", ".join(names) or "none"
@@ -185,7 +199,8 @@ def known_parameters(query: Mapping[str, str], *names: str) -> None:
 
 
 def flag(query: Mapping[str, str], name: str) -> bool:
-    """A query parameter that is true or false, and false by default. Raises Refused (InvalidArgument)."""
+    """Parse a boolean query parameter. It is false if absent, and true if it has no value. Raises Refused
+    (InvalidArgument) for other values than true and false."""
     text = query.get(name, "false")
     if text not in ("", "true", "false"):
         raise Refused("InvalidArgument", f"query parameter {name!r} is {text[:40]!r}; it must be true or false")
@@ -193,8 +208,12 @@ def flag(query: Mapping[str, str], name: str) -> bool:
 
 
 def refuse_lock_headers(headers: Mapping[str, str]) -> None:
-    """Raises Refused (InvalidHeader) if S3's headers ask for a lock, because the client would rely on it."""
+    """Check that the request has no S3 object lock header. Raises Refused (InvalidHeader) otherwise, because the client
+    would rely on a lock that is not set."""
     for name in headers:
         if name.startswith(("x-amz-object-lock-", "x-amz-bucket-object-lock-")):
-            message = f"header {name[:80]!r} works only in the S3 API; here, use /lock, /retention and /hold"
+            message = (
+                f"header {name[:80]!r} works only in the S3 API; in the REST API, use the routes /lock, "
+                "/retention and /hold"
+            )
             raise Refused("InvalidHeader", message)

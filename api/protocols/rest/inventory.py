@@ -18,12 +18,12 @@ from metaraft.protocol.inventory import Inventory, Report
 
 @dataclass(frozen=True, slots=True)
 class InventoryHandlers:
-    """Requests on inventories."""
+    """REST handlers for the inventories of a bucket."""
 
     inventories: Inventories
 
     def routes(self) -> Table:
-        """Their rows in the table of routes."""
+        """Return the routes of these handlers."""
         reading = "s3:GetInventoryConfiguration"
         return {
             "inventories": {"GET": (reading, self.all, ())},
@@ -37,32 +37,34 @@ class InventoryHandlers:
 
     @described("list_inventories", returns=InventoryList)
     async def all(self, request: NativeRequest) -> Response:
-        """All inventories of a bucket."""
+        """List all inventories of a bucket."""
         return json_response(
             200, InventoryList([*map(_entry, await self.inventories.all(request.bucket, request.call))])
         )
 
     @described("get_inventory", returns=InventoryEntry)
     async def get(self, request: NativeRequest) -> Response:
-        """An inventory with the state of its reports."""
+        """Get an inventory with the state of its reports."""
         return json_response(200, _entry(await self.inventories.find(request.bucket, request.label, request.call)))
 
     @described("put_inventory", body=InventoryConfiguration)
     async def put(self, request: NativeRequest) -> Response:
-        """Add or replace an inventory: 204. Its reports are made with the caller's permissions."""
-        given = await request.json(InventoryConfiguration, "an InventoryConfiguration of S3", "an inventory")
+        """Add or replace an inventory. Returns 204. Its reports are generated with the caller's permissions."""
+        given = await request.json(
+            InventoryConfiguration, "an S3 InventoryConfiguration in JSON", "an inventory configuration"
+        )
         await self.inventories.put(request.bucket, request.label, given, Acting(request.call, request.context))
         return Response(204)
 
     @described("delete_inventory")
     async def delete(self, request: NativeRequest) -> Response:
-        """Remove an inventory if there is one: 204. Its reports stay."""
+        """Remove an inventory. Returns 204, even if it does not exist. Its reports are kept."""
         await self.inventories.remove(request.bucket, request.label, request.call)
         return Response(204)
 
     @described("start_report", returns=ReportStarted, status=202)
     async def start(self, request: NativeRequest) -> Response:
-        """Start a report of the bucket as it is now: 202."""
+        """Start an inventory report of the bucket's current state. Returns 202."""
         return json_response(
             202, ReportStarted(await self.inventories.start(request.bucket, request.label, request.call))
         )

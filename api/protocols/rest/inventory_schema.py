@@ -1,4 +1,4 @@
-"""The JSON of inventories."""
+"""The JSON types for inventories."""
 
 import msgspec
 
@@ -6,8 +6,8 @@ from api.core.operations.inventory.configuration import InventoryConfiguration
 
 
 class ReportEntry(msgspec.Struct):
-    """A report of the bucket as it was at the time `created`. A later report has a higher `id`. A complete report has
-    a `manifest`, as `BUCKET/KEY`."""
+    """An inventory report of the bucket as it was at the time `created`. Later reports have higher ids. `manifest` is
+    the `BUCKET/KEY` of the manifest, once the report is complete."""
 
     id: int
     created: str
@@ -17,9 +17,9 @@ class ReportEntry(msgspec.Struct):
 
 
 class InventoryEntry(msgspec.Struct):
-    """An inventory, whose reports are made with the permissions of `user`. `last` is its newest complete report, and
-    `next` the time of the next attempt. `error` says why the latest attempt has failed, or why the running report
-    waits."""
+    """An inventory. Its reports are generated with the permissions of `user`. `last` is the newest complete report, and
+    `next` is the time of the next attempt. `error` explains why the latest attempt failed, or why the running report is
+    waiting."""
 
     configuration: InventoryConfiguration
     user: str

@@ -1,4 +1,4 @@
-"""Handlers for jobs."""
+"""REST handlers for the jobs of a bucket: restores, clones and renames."""
 
 import msgspec
 
@@ -28,7 +28,7 @@ _decode_reserved = msgspec.json.Decoder(Reserved).decode
 
 
 class JobHandlers:
-    """Requests on the jobs of a bucket."""
+    """REST handlers that start, plan, list and cancel the jobs of a bucket."""
 
     def __init__(self, jobs: Jobs, snapshots: Snapshots, cursors: Cursors) -> None:
         self._jobs = jobs
@@ -36,7 +36,8 @@ class JobHandlers:
         self._cursors = cursors
 
     def routes(self) -> Table:
-        """Their rows in the table of routes. The handlers authorize each request, when they know its prefix."""
+        """Return the routes of these handlers. The handlers do the authorization, because it depends on the job's
+        prefix."""
         action = "s3:ListBucket"
         return {
             "jobs": {"GET": (action, self.list, ()), "POST": (action, self.start, ())},
@@ -46,16 +47,18 @@ class JobHandlers:
 
     @described("start_job", body=JobOrder, returns=JobEntry, status=(200, 202))
     async def start(self, request: NativeRequest) -> Response:
-        """Start a restore, a clone or a rename: 202. A rename of few keys is done at once and atomically: 200.
+        """Start a restore, a clone or a rename. Returns 202, or 200 for a rename of few keys, which completes
+        immediately and atomically.
 
-        Each key needs the permissions of a copy and a delete. A snapshot or a time needs `trilith:ReadSnapshots`, and a
-        restore or a clone of the present also `trilith:CreateSnapshots`."""
+        Each key needs the permissions for a copy and a delete. Reading a snapshot or a time needs
+        `trilith:ReadSnapshots`. A restore, or a clone of the current state, also needs `trilith:CreateSnapshots`.
+        """
         job = await self._jobs.start(await self._scope(request), _acting(request))
         return json_response(202 if job.state == "running" else 200, job_entry(job))
 
     @described("plan_job", body=JobOrder, returns=PlanPage)
     async def plan(self, request: NativeRequest) -> Response:
-        """One page of what a job would do. This changes nothing."""
+        """Get one page of the changes that a job would make, without changing anything."""
         scope, cursor = await self._scope(request), request.query.get("cursor")
         listing = ("plan", scope.kind, scope.bucket, scope.prefix)
         after, _, reserved = ("" if cursor is None else self._cursors.open(listing, cursor)).partition("\0")
@@ -75,7 +78,7 @@ class JobHandlers:
         return json_response(200, PlanPage(counts, sorted(steps, key=lambda step: step.key), next_cursor))
 
     async def _scope(self, request: NativeRequest) -> Scope:
-        """The scope that the body orders, if the caller may read it."""
+        """Parse the job in the request body, check that the caller may read its source, and return its scope."""
         what, bucket = "a job, whose kind is restore, clone or rename", request.bucket
         order: JobOrder
         order = await request.json(JobOrder, 'like {"kind": "restore", "to": "monday"}', what)  # type: ignore[arg-type]
@@ -93,18 +96,20 @@ class JobHandlers:
 
     @described("list_jobs", returns=JobList)
     async def list(self, request: NativeRequest) -> Response:
-        """The running and the recently ended jobs that the caller has started, or whose source it may list."""
+        """List the running and recently finished jobs that the caller has started, or whose source the caller may
+        list."""
         jobs = await self._jobs.list(request.bucket, _acting(request))
         return json_response(200, JobList([*map(job_entry, jobs)]))
 
     @described("get_job", returns=JobEntry)
     async def get(self, request: NativeRequest) -> Response:
-        """One of the jobs in that list."""
+        """Get the state of one job. It must be a job that the caller may list."""
         return json_response(200, job_entry(await self._jobs.find(request.bucket, _id(request), _acting(request))))
 
     @described("cancel_job", returns=JobEntry)
     async def cancel(self, request: NativeRequest) -> Response:
-        """Stop a job; what it has done stays. Another caller's job needs `trilith:ManageSnapshots`."""
+        """Cancel a job. The changes that it has already made are kept. Cancelling another caller's job needs
+        `trilith:ManageSnapshots`."""
         return json_response(200, job_entry(await self._jobs.cancel(request.bucket, _id(request), _acting(request))))
 
 
@@ -115,5 +120,5 @@ def _acting(request: NativeRequest) -> Acting:
 def _id(request: NativeRequest) -> int:
     text = request.label
     if not (text.isascii() and text.isdigit() and len(text) < 19):
-        raise Refused("NoSuchJob", f"the id of a job is a number, not {text[:40]!r}")
+        raise Refused("NoSuchJob", f"a job id must be a number, not {text[:40]!r}")
     return int(text)

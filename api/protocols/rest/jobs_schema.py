@@ -1,4 +1,4 @@
-"""The JSON of jobs."""
+"""The JSON types for jobs."""
 
 from typing import Literal
 
@@ -9,8 +9,8 @@ from metaraft.protocol.jobs import BucketJob, Counts, JobKind, JobState, Skip
 
 
 class RestoreOrder(msgspec.Struct, tag_field="kind", tag="restore", forbid_unknown_fields=True):
-    """Make the keys below `prefix` equal to what they were at `to`: a snapshot's label, or a time in ISO 8601. Keys
-    that were created later are deleted, unless `keep_new`."""
+    """The request for a restore job. It resets the keys below `prefix` to their state at `to`, which is a snapshot
+    label or a time in ISO 8601. Keys that were created later are deleted, unless `keep_new` is set."""
 
     to: str
     prefix: str = ""
@@ -18,7 +18,8 @@ class RestoreOrder(msgspec.Struct, tag_field="kind", tag="restore", forbid_unkno
 
 
 class CloneOrder(msgspec.Struct, tag_field="kind", tag="clone", forbid_unknown_fields=True):
-    """Create the bucket `into` with the objects below `prefix`, as they were `at` a snapshot or a time, or are now."""
+    """The request for a clone job. It creates the bucket `into` with the objects below `prefix`. `at` selects a
+    snapshot or a time; by default, the current state is cloned."""
 
     into: str
     at: str | None = None
@@ -26,7 +27,8 @@ class CloneOrder(msgspec.Struct, tag_field="kind", tag="clone", forbid_unknown_f
 
 
 class RenameOrder(msgspec.Struct, tag_field="kind", tag="rename", forbid_unknown_fields=True):
-    """Replace `prefix` by `to_prefix` in all keys that begin with it, and move them to `to_bucket` if that is given."""
+    """The request for a rename job. It replaces `prefix` with `to_prefix` in all keys that begin with it, and moves the
+    objects to `to_bucket` if that is given."""
 
     prefix: str
     to_prefix: str
@@ -38,11 +40,11 @@ type JobOrder = RestoreOrder | CloneOrder | RenameOrder
 
 
 class JobEntry(msgspec.Struct, kw_only=True):
-    """A job. A rename that was done in one step has the `id` 0, and is not listed.
+    """The state of a job. A rename that completed in one step has the `id` 0, and is not listed.
 
-    `undo` is the label of the snapshot that undoes a restore. A rename is `checking` all keys before it moves one, and
-    has `checked` this many. `skipped` names the first keys that the job left as they were, and `reasons` counts all of
-    them by their code. `error` says why the job has failed, or why it is waiting.
+    `undo` is the label of the snapshot that undoes a restore. A rename checks all keys before it moves any: `checking`
+    is true meanwhile, and `checked` counts those keys. `skipped` lists the first keys that the job left unchanged, and
+    `reasons` counts all such keys by error code. `error` explains why the job has failed or is waiting.
     """
 
     id: int
@@ -64,13 +66,13 @@ class JobEntry(msgspec.Struct, kw_only=True):
 
 
 class JobList(msgspec.Struct):
-    """The running and the recently ended jobs of a bucket, the oldest first."""
+    """The running and recently finished jobs of a bucket, oldest first."""
 
     jobs: list[JobEntry]
 
 
 class PlannedStep(msgspec.Struct, omit_defaults=True):
-    """What a job would do with a key. Only a skipped key has a `code` and a `message`."""
+    """The action that a job would perform on one key. Only a skipped key has a `code` and a `message`."""
 
     key: str
     action: Literal["create", "replace", "delete", "keep", "skip"]
@@ -80,7 +82,8 @@ class PlannedStep(msgspec.Struct, omit_defaults=True):
 
 
 class PlanPage(msgspec.Struct):
-    """One page of the plan of a job. The `counts` of all pages add up; unchanged keys have no step."""
+    """One page of a job's plan. Add up the `counts` of all pages to get the totals. Unchanged keys are not listed in
+    `steps`."""
 
     counts: Counts
     steps: list[PlannedStep]
@@ -88,7 +91,7 @@ class PlanPage(msgspec.Struct):
 
 
 def job_entry(job: BucketJob) -> JobEntry:
-    """The JSON of a job."""
+    """Return the JSON for a job."""
     scope, point = job.scope, job.scope.point
     at = "" if point is None else f" at {point.label or iso_time(point.time_ms or 0)}"
     return JobEntry(

@@ -1,4 +1,5 @@
-"""Handlers for the lifecycle rules of a bucket, which have the JSON of the AWS CLI, and for restores."""
+"""REST handlers for the lifecycle rules of a bucket, and for restoring archived objects. The rules use the same JSON as
+the AWS CLI."""
 
 import msgspec
 from blake3 import blake3
@@ -24,8 +25,8 @@ _DAYS_DIGITS_MAX = 6
 
 
 class LastScan(msgspec.Struct):
-    """The latest scan of the bucket. `examined` counts versions and uploads; `skipped` ones were due, but were locked
-    or had changed."""
+    """The latest lifecycle scan of the bucket. `examined` counts versions and uploads. `skipped` counts those that were
+    due, but were locked or had changed."""
 
     began: str
     complete: bool
@@ -36,7 +37,8 @@ class LastScan(msgspec.Struct):
 
 
 class BucketLifecycle(msgspec.Struct):
-    """The rules of a bucket. `revision` changes with them, and is what `If-Match` names."""
+    """The lifecycle rules of a bucket. `revision` changes whenever the rules change; send it in `If-Match` for a
+    conditional update."""
 
     config: Configuration
     revision: int
@@ -44,7 +46,8 @@ class BucketLifecycle(msgspec.Struct):
 
 
 class Planned(msgspec.Struct):
-    """What a rule would end, or move to the storage class `to`. `id` is that of the version or the upload."""
+    """A version or upload that a lifecycle rule would delete, or move to the storage class `to`. `id` is the version id
+    or the upload id."""
 
     action: Action
     key: str
@@ -55,8 +58,8 @@ class Planned(msgspec.Struct):
 
 
 class PlanPage(msgspec.Struct):
-    """One page of a plan, which may be empty although more pages follow. `locked` versions would be due but for
-    object lock."""
+    """One page of a lifecycle plan. More pages may follow even if this page is empty. `locked` counts the versions that
+    are due but protected by object lock."""
 
     due: list[Planned]
     examined: int
@@ -65,13 +68,13 @@ class PlanPage(msgspec.Struct):
 
 
 class ObjectRestored(msgspec.Struct):
-    """A version in an archive is readable until that time."""
+    """The result of restoring an archived version, which is readable until `restored_until`."""
 
     restored_until: str
 
 
 class LifecycleHandlers:
-    """Requests on lifecycle rules."""
+    """REST handlers for lifecycle rules."""
 
     def __init__(self, lifecycles: Lifecycles, authorizer: Authorizer, cursors: Cursors) -> None:
         self._lifecycles = lifecycles
@@ -80,23 +83,24 @@ class LifecycleHandlers:
 
     @described("get_lifecycle", returns=BucketLifecycle)
     async def get(self, request: NativeRequest) -> Response:
-        """The rules and their latest scan."""
+        """Get the bucket's lifecycle rules and the results of their latest scan."""
         found = await self._lifecycles.get(request.bucket, request.call)
         if found is None:
             raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no lifecycle rules")
         configuration, revision, scan = found
-        examined = max(scan.rows, scan.expired + scan.moved)  # a step counts its rows only with its last command
+        # `rows` can lag, because a scan step adds its rows only with its last command.
+        examined = max(scan.rows, scan.expired + scan.moved)
         last = LastScan(iso_time(scan.began_ms), scan.cursor is None, examined, scan.expired, scan.skipped, scan.moved)
         return json_response(200, BucketLifecycle(configuration, revision, last))
 
     @described("put_lifecycle", body=Configuration, headers=("If-Match",))
     async def put(self, request: NativeRequest) -> Response:
-        """Replace the rules: 204."""
+        """Replace the bucket's lifecycle rules. Returns 204."""
         return await self._replace(request, await _configuration(request))
 
     @described("delete_lifecycle", headers=("If-Match",))
     async def delete(self, request: NativeRequest) -> Response:
-        """Remove the rules: 204, also if there are none."""
+        """Remove the bucket's lifecycle rules. Returns 204, even if there are none."""
         return await self._replace(request, None)
 
     async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
@@ -108,7 +112,8 @@ class LifecycleHandlers:
 
     @described("plan_lifecycle", body=Configuration, returns=PlanPage)
     async def plan(self, request: NativeRequest) -> Response:
-        """One page of what the rules in the body would end. It shows keys, so it needs the right to list them."""
+        """Get one page of what the lifecycle rules in the body would delete or move. The result shows keys, so this
+        also needs `s3:ListBucketVersions`."""
         await self._authorizer.require("s3:ListBucketVersions", request.bucket, "", request.call, request.context)
         configuration, query = await _configuration(request), request.query
         days = _number("days", query.get("days", "0"), _DAYS_DIGITS_MAX)
@@ -120,7 +125,7 @@ class LifecycleHandlers:
 
     @described("restore_object", returns=ObjectRestored)
     async def restore(self, request: NativeRequest) -> Response:
-        """Make a version in an archive readable for `?days`."""
+        """Make an archived version readable for the number of days in `?days`."""
         name = ObjectName(request.bucket, request.key, named_version(request.query))
         days = _number("days", request.query.get("days", ""), _DAYS_DIGITS_MAX)
         done = await self._lifecycles.restore(name, days, request.call)

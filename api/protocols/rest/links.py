@@ -1,4 +1,4 @@
-"""The routes of links that can be revoked (`api.core.operations.permissions.links`)."""
+"""REST handlers for revocable share links (`api.core.operations.permissions.links`)."""
 
 from typing import Annotated
 
@@ -13,8 +13,8 @@ from api.runtime.openapi.operations import described
 
 
 class NewLink(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that creates a link. A `key` that is empty or ends with a slash is a folder. An `expires_s` of 0
-    means never."""
+    """The request body that creates a share link. A `key` that is empty or ends with a slash shares a folder. If
+    `expires_s` is 0, the link never expires."""
 
     key: str
     expires_s: Annotated[int, msgspec.Meta(ge=0, le=100 * 366 * 86400)]
@@ -22,7 +22,8 @@ class NewLink(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class LinkEntry(msgspec.Struct):
-    """A link. Its URL is any address of the object port and the `path`, which only the key that made it gets."""
+    """A share link. Its URL is any address of the object port followed by `path`. Only the access key that created the
+    link gets the `path`."""
 
     id: str
     key: str
@@ -34,19 +35,19 @@ class LinkEntry(msgspec.Struct):
 
 
 class LinkList(msgspec.Struct):
-    """The caller's links in a bucket; all links for a caller who may change the bucket's policy."""
+    """The caller's share links in a bucket. A caller who may change the bucket's policy gets all links."""
 
     links: list[LinkEntry]
 
 
 class LinkHandlers:
-    """Requests on links. Each authorizes itself further, when it knows the link."""
+    """REST handlers for share links. Each handler does an additional authorization that depends on the link."""
 
     def __init__(self, links: Links) -> None:
         self._links = links
 
     def routes(self) -> Table:
-        """Their rows in the table of routes."""
+        """Return the routes of these handlers."""
         return {
             "links": {"GET": ("s3:GetObject", self.all, ()), "POST": ("s3:GetObject", self.post, ())},
             "link": {"DELETE": ("s3:GetObject", self.delete, ())},
@@ -54,21 +55,21 @@ class LinkHandlers:
 
     @described("list_links", returns=LinkList)
     async def all(self, request: NativeRequest) -> Response:
-        """The links that have not expired."""
+        """List the share links that have not expired."""
         found = await self._links.visible(request.bucket, request.call, request.context)
         return json_response(200, LinkList([self._entry(request, link) for link in found]))
 
     @described("create_link", body=NewLink, returns=LinkEntry, status=201)
     async def post(self, request: NativeRequest) -> Response:
-        """Create a link to an object or a folder: 201."""
-        new = await request.json(NewLink, 'like {"key": "photos/", "expires_s": 86400}', "a link")
+        """Create a share link to an object or a folder. Returns 201."""
+        new = await request.json(NewLink, 'like {"key": "photos/", "expires_s": 86400}', "a share link")
         call, context = request.call, request.context
         link = await self._links.create(request.bucket, new.key, new.version, new.expires_s, call, context)
         return json_response(201, self._entry(request, link))
 
     @described("withdraw_link", status=204)
     async def delete(self, request: NativeRequest) -> Response:
-        """Revoke a link: 204."""
+        """Revoke a share link. Returns 204."""
         await self._links.withdraw(request.bucket, request.label, request.call, request.context)
         return Response(204)
 

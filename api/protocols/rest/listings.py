@@ -1,4 +1,4 @@
-"""Handlers for listings of objects, versions and multipart uploads: page by page, keys in byte order."""
+"""REST handlers that list objects, versions and multipart uploads. Listings are paginated, with keys in byte order."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -17,12 +17,13 @@ from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Which
 
 _KEY_END = "\0"
-"""Separates the key from the rest of a marker; neither contains it."""
+"""The separator between the key and the revision or upload id in a marker. Neither part can contain it."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Page:
-    """The requested page. `scope` is that of its cursors, `marker` where it begins."""
+    """The parameters of a requested listing page. `scope` identifies the listing in its cursors, and `marker` is the
+    position after which the page begins."""
 
     prefix: str
     delimiter: str
@@ -32,7 +33,7 @@ class _Page:
 
 
 class ListingHandlers:
-    """Requests that list the content of a bucket."""
+    """REST handlers that list the contents of a bucket."""
 
     def __init__(self, listing: Listing, cursors: Cursors) -> None:
         self._listing = listing
@@ -40,7 +41,7 @@ class ListingHandlers:
 
     @described("list_objects", returns=schema.ObjectPage, headers=(*CHECK_CONTENT,))
     async def objects(self, request: NativeRequest) -> Response:
-        """Current versions of objects."""
+        """List the current versions of the objects in a bucket."""
         page = self._page(request, "objects")
         found = await self._listing.page(
             request.bucket, page.prefix, page.delimiter, page.marker, page.limit, request.call
@@ -54,7 +55,7 @@ class ListingHandlers:
 
     @described("list_versions", returns=schema.VersionPage)
     async def versions(self, request: NativeRequest) -> Response:
-        """Versions and delete markers, the newest of a key first."""
+        """List the versions and delete markers in a bucket. For each key, the newest comes first."""
         page = self._page(request, "versions")
         key, _, revision = page.marker.rpartition(_KEY_END)
         after = Which(int(revision)) if revision else None
@@ -70,7 +71,7 @@ class ListingHandlers:
 
     @described("list_uploads", returns=schema.UploadPage)
     async def uploads(self, request: NativeRequest) -> Response:
-        """Multipart uploads in progress, the oldest of a key first."""
+        """List the multipart uploads in progress. For each key, the oldest comes first."""
         page = self._page(request, "uploads")
         key, _, upload = page.marker.rpartition(_KEY_END)
         found = await self._listing.uploads(
@@ -94,16 +95,23 @@ class ListingHandlers:
 
 
 def marker(cursors: Cursors, query: Mapping[str, str], scope: tuple[str, ...]) -> str:
-    """Where the page begins, from `cursor` or `after`. Raises Refused (InvalidArgument, InvalidCursor)."""
+    """Return the position after which the page begins, from the parameter `cursor` or `after`.
+
+    Raises Refused: InvalidArgument if both are given, InvalidCursor if the cursor is invalid.
+    """
     if "cursor" not in query:
         return query.get("after", "")
     if "after" in query:
-        raise Refused("InvalidArgument", "cursor and after exclude each other: a cursor says where the page begins")
+        raise Refused(
+            "InvalidArgument",
+            "the parameters cursor and after cannot be combined, because both specify where the page begins",
+        )
     return cursors.open(scope, query["cursor"])
 
 
 def check_key_part(name: str, value: str) -> None:
-    """Raises Refused (InvalidArgument) unless the value of a parameter can be a part of a key."""
+    """Check that a parameter such as a prefix could be part of a key. Raises Refused (InvalidArgument) if it is too
+    long or contains a NUL."""
     size = len(value.encode())
     if size > KEY_BYTES_MAX:
         raise Refused(
@@ -112,4 +120,4 @@ def check_key_part(name: str, value: str) -> None:
             limit={"key_bytes_max": KEY_BYTES_MAX},
         )
     if "\0" in value:
-        raise Refused("InvalidArgument", f"{name} has a NUL, which no key has")
+        raise Refused("InvalidArgument", f"{name} has a NUL character, which is not allowed in keys")

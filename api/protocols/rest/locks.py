@@ -42,7 +42,8 @@ class NewRetention(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class LockHandlers:
-    """Requests on object lock. Those on a version are authorized here, because policies may depend on the body."""
+    """REST handlers for object lock. The handlers for a version do the authorization, because policies may depend on
+    the body."""
 
     def __init__(self, operations: Operations, authorizer: Authorizer) -> None:
         self._buckets = operations.buckets
@@ -51,7 +52,7 @@ class LockHandlers:
 
     @described("get_lock", returns=schema.ObjectLock)
     async def get(self, request: NativeRequest) -> Response:
-        """Whether a bucket has object lock, and its default retention."""
+        """Get whether a bucket has object lock, and its default retention."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_lock(found.bucket.lock))
 
@@ -67,7 +68,7 @@ class LockHandlers:
 
     @described(body=NewRetention)
     async def put_retention(self, request: NativeRequest) -> Response:
-        """Set the retention of a version: 204."""
+        """Set the retention of an object version. Returns 204."""
         new = await request.json(NewRetention, 'like {"mode": "GOVERNANCE", "until": "2040-01-31T00:00:00Z"}')
         until_ms = parse_iso_ms(new.until)
         if until_ms is None or until_ms <= time.time() * 1000:
@@ -76,7 +77,7 @@ class LockHandlers:
 
     @described()
     async def delete_retention(self, request: NativeRequest) -> Response:
-        """Remove the retention of a version: 204."""
+        """Remove the retention of an object version. Returns 204."""
         return await self._set_retention(request, None)
 
     async def _set_retention(self, request: NativeRequest, retention: Retention | None) -> Response:
@@ -87,12 +88,12 @@ class LockHandlers:
 
     @described()
     async def put_hold(self, request: NativeRequest) -> Response:
-        """Set the legal hold of a version: 204."""
+        """Set a legal hold on an object version. Returns 204."""
         return await self._set_hold(request, hold=True)
 
     @described()
     async def delete_hold(self, request: NativeRequest) -> Response:
-        """Lift the legal hold of a version: 204."""
+        """Remove the legal hold from an object version. Returns 204."""
         return await self._set_hold(request, hold=False)
 
     async def _set_hold(self, request: NativeRequest, *, hold: bool) -> Response:

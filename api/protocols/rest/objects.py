@@ -46,7 +46,7 @@ from metaraft.protocol.queries.objects import ObjectFound
 
 
 class ObjectHandlers:
-    """Requests on one object."""
+    """REST handlers that write, read and delete a single object."""
 
     def __init__(self, objects: Objects, authorizer: Authorizer, limits: Limits) -> None:
         self._authorizer = authorizer
@@ -61,14 +61,16 @@ class ObjectHandlers:
         headers=CONTENT + CONDITIONS + NEW_OBJECT,
     )
     async def put(self, request: NativeRequest) -> Response:
-        """Store the body, or copy from X-Copy-Source: 201 if the key had no object, else 200."""
+        """Upload an object, or copy it from X-Copy-Source. Returns 201 if the key was new, otherwise 200."""
         headers = request.headers
         condition = parse_conditions(headers)
         if COPY_SOURCE in headers:
             return await self._copy(request)
         expected = expected_digests(headers)
         if "content-range" in headers:
-            raise Refused("InvalidArgument", "content-range is not possible with PUT: an object is written whole")
+            raise Refused(
+                "InvalidArgument", "content-range is not allowed with PUT: an object cannot be written partially"
+            )
         written = await self._objects.put(
             request.bucket,
             request.key,
@@ -113,8 +115,8 @@ class ObjectHandlers:
         headers=("Range", *CONDITIONS, *CHECK_CONTENT),
     )
     async def get(self, request: NativeRequest) -> Response:
-        """The bytes, or a range of them; with `?metadata` the metadata as JSON. Of the current version, or of
-        `?version=ID`. HEAD: the same without a body."""
+        """Download an object or a byte range of it. With `?metadata`, get its metadata as JSON instead. `?version=ID`
+        selects a version other than the current one. HEAD returns the same headers without a body."""
         headers, key = request.headers, request.key
         head = request.http.method == "HEAD"
         as_json = "metadata" in request.query
@@ -162,7 +164,10 @@ class ObjectHandlers:
         return Response(status, tuple(fields), stream=content, length=length)
 
     async def _unlock(self, request: NativeRequest, found: ObjectFound) -> Unlocked:
-        """The metadata needs no key, but has sealed checksums only with one."""
+        """Unlock an encrypted object as far as the request needs.
+
+        A `?metadata` request works without the encryption key, but includes the encrypted checksums only with the key.
+        """
         arguments = found, request.key, parse_customer_key(request.http), request.call
         if "metadata" in request.query:
             return await self._objects.maybe_unlock(*arguments)
@@ -184,8 +189,8 @@ class ObjectHandlers:
 
     @described("delete_object", headers=CONDITIONS)
     async def delete(self, request: NativeRequest) -> Response:
-        """Delete the object, or create a delete marker if the bucket has versions; delete `?version=ID` permanently.
-        204, also if there was none."""
+        """Delete an object, or create a delete marker in a versioned bucket. With `?version=ID`, delete that version
+        permanently. Returns 204, even if the object does not exist."""
         name, call = ObjectName(request.bucket, request.key, named_version(request.query)), request.call
         asks = flag(request.query, "bypass") and name.which is not None
         bypass = asks and await may_bypass(self._authorizer, name, call, request.context)
@@ -225,7 +230,7 @@ def _representation(found: ObjectFound) -> list[tuple[str, str]]:
 
 
 def _digest(version: Version) -> list[tuple[str, str]]:
-    """A full-object checksum: the SHA-256, or the CRC if the object was uploaded in parts."""
+    """Return the header with a full-object checksum: the SHA-256, or the CRC64NVME for a multipart object."""
     sha256 = descriptions.repr_digest(version.checksums)
     if sha256 is not None:
         return [("repr-digest", sha256)]

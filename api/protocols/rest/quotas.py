@@ -13,7 +13,7 @@ from metaraft.protocol.quotas import UNLIMITED, QuotaKind
 
 
 class QuotaHandlers:
-    """Requests on the quota and the rate limits of a bucket."""
+    """REST handlers for the quota and the rate limits of a bucket."""
 
     def __init__(self, operations: Operations) -> None:
         self._buckets = operations.buckets
@@ -21,41 +21,44 @@ class QuotaHandlers:
 
     @described("get_quota", returns=schema.QuotaList)
     async def get(self, request: NativeRequest) -> Response:
-        """The quota of the bucket, and that of its owner."""
+        """Get the quota of the bucket and the quota of its owner."""
         found = await self._buckets.find(request.bucket, request.call)
         quotas = await self._quotas.of(found.bucket, request.call)
         return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
     @described("put_quota", body=schema.QuotaChange, returns=schema.QuotaList)
     async def put(self, request: NativeRequest) -> Response:
-        """Change the limits that the body names."""
-        what = "a quota, whose bytes_max and objects_max are numbers above 0, or null"
+        """Change the bucket's quota. Omitted limits stay unchanged, and null removes a limit."""
+        what = "a quota, whose bytes_max and objects_max must be numbers above 0, or null"
         body = await request.json(schema.QuotaChange, 'like {"bytes_max": 1073741824}', what)
         await self._quotas.set(quota_command("bucket", request.bucket, body), request.call)
         return await self.get(request)
 
     @described("get_rate_limits", returns=schema.RateLimits)
     async def get_rates(self, request: NativeRequest) -> Response:
-        """The rate limits of the bucket."""
+        """Get the rate limits of the bucket."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.rate_limits(found.bucket.rates))
 
     @described("put_rate_limits", body=schema.RateLimits, returns=schema.RateLimits)
     async def put_rates(self, request: NativeRequest) -> Response:
-        """Change the rate limits that the body names. Null removes a limit."""
-        what = f"rate limits: requests_per_s from 1 and bytes_per_s from {schema.RATE_BYTES_MIN}, or null"
+        """Change the bucket's rate limits. Omitted limits stay unchanged, and null removes a limit."""
+        what = (
+            "rate limits, where requests_per_s is null or at least 1, and bytes_per_s is null or at least "
+            f"{schema.RATE_BYTES_MIN}"
+        )
         body = await request.json(schema.RateLimits, 'like {"requests_per_s": 100}', what)
         await self._quotas.set(rates_command("bucket", request.bucket, body), request.call)
         return await self.get_rates(request)
 
 
 def rates_command(kind: QuotaKind, name: str, change: schema.RateLimits) -> SetRates:
-    """The command for the body of a request."""
+    """Convert a request body with rate limits to a `SetRates` command."""
     return SetRates(kind, name, _limit(change.requests_per_s), _limit(change.bytes_per_s))
 
 
 def quota_command(kind: QuotaKind, name: str, change: schema.QuotaChange) -> SetQuota:
-    """The command for the body of a request."""
+    """Convert a request body with quota limits to a `SetQuota` command."""
     return SetQuota(kind, name, _limit(change.bytes_max), _limit(change.objects_max))
 
 

@@ -1,4 +1,4 @@
-"""Handlers for the replication of a bucket, and their documents. The rules have the JSON of the AWS CLI."""
+"""REST handlers and JSON types for the replication of a bucket. The rules use the same JSON as the AWS CLI."""
 
 from dataclasses import dataclass
 from urllib.parse import quote
@@ -20,14 +20,16 @@ from metaraft.protocol.commands.replication import VerifyLinks
 from metaraft.protocol.replication import DifferenceKind
 
 WARNING = "x-trilith-warning"
-"""A header of the response to new rules. It says, percent-encoded, what a target lacks."""
+"""The response header for a warning about the target of a new replication rule, such as a missing feature. Its value is
+percent-encoded."""
 
 _WARNING_CHARACTERS_MAX = 600
 
 
 class BucketReplication(msgspec.Struct):
-    """The rules of a bucket, and how far each target is. `tag` changes with the rules, and is what `If-Match` names.
-    `sends_kms` says whether any rule sends objects with SSE-KMS. A restored cluster is `paused` at first."""
+    """The replication rules of a bucket, and in `links` the progress for each target. `tag` changes whenever the rules
+    change; send it in `If-Match` for a conditional update. `sends_kms` is true if any rule replicates objects with
+    SSE-KMS. In a cluster that was restored from a backup, replication starts out `paused`."""
 
     config: Configuration
     tag: str
@@ -37,7 +39,7 @@ class BucketReplication(msgspec.Struct):
 
 
 class Failure(msgspec.Struct):
-    """A version whose last attempt ended in an error."""
+    """An object version whose last replication attempt failed."""
 
     target: str
     key: str
@@ -46,14 +48,15 @@ class Failure(msgspec.Struct):
 
 
 class Failures(msgspec.Struct):
-    """Some failures for each target."""
+    """A sample of the replication failures for each target."""
 
     failures: list[Failure]
 
 
 class VerifyRequest(msgspec.Struct, forbid_unknown_fields=True):
-    """Without a `target` all are compared. `read` compares the content too. `repair` sends again what is missing or
-    differs, and with `overwrite` also where the target has a newer object."""
+    """The request body that starts comparing a bucket with its replication targets. Without `target`, all targets are
+    compared. `read` also compares the content. `repair` sends missing or different versions again, and `overwrite` does
+    so even where the target has a newer object."""
 
     target: str = ""
     read: bool = False
@@ -62,7 +65,7 @@ class VerifyRequest(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class ReplicaDifference(msgspec.Struct):
-    """A finding of a verification."""
+    """A difference between the bucket and a replication target that a verification has found."""
 
     target: str
     kind: DifferenceKind
@@ -72,20 +75,20 @@ class ReplicaDifference(msgspec.Struct):
 
 
 class ReplicaDifferences(msgspec.Struct):
-    """The first findings of each kind for each target."""
+    """The first differences of each kind that were found for each replication target."""
 
     differences: list[ReplicaDifference]
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicationHandlers:
-    """Requests on the replication of a bucket."""
+    """REST handlers for the replication of a bucket."""
 
     replications: Replications
 
     @described("get_replication", returns=BucketReplication)
     async def get(self, request: NativeRequest) -> Response:
-        """The rules and the lag."""
+        """Get the bucket's replication rules, and the replication lag of each target."""
         found = await self.replications.get(request.bucket, request.call)
         if found is None:
             raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no replication rules")
@@ -93,52 +96,58 @@ class ReplicationHandlers:
 
     @described("list_replication_failures", returns=Failures)
     async def failures(self, request: NativeRequest) -> Response:
-        """Some of the versions that could not be sent."""
+        """List a sample of the versions that could not be replicated."""
         found = await self.replications.failures(request.bucket, request.call)
         shown = [Failure(target, one.key, id_of(one), one.error) for target, one in found]
         return json_response(200, Failures(shown))
 
     @described("check_replication")
     async def check(self, request: NativeRequest) -> Response:
-        """Check the targets and retry the failed versions at once: 204. The links are `checking` until that is done."""
+        """Check the replication targets, and retry the failed versions immediately. Returns 204. The entries in `links`
+        show `checking` until this is done."""
         await self.replications.check(request.bucket, request.call)
         return Response(204)
 
     @described("verify_replication", body=VerifyRequest)
     async def verify(self, request: NativeRequest) -> Response:
-        """Begin to compare the bucket with its targets: 204. The links show the progress."""
-        asked = await read_json(request.http, VerifyRequest, KIB, what="a verification") or VerifyRequest()
+        """Start comparing the bucket with its replication targets. Returns 204. The entries in `links` show the
+        progress."""
+        asked = (
+            await read_json(request.http, VerifyRequest, KIB, what="a replication verification request")
+            or VerifyRequest()
+        )
         command = VerifyLinks(request.bucket, asked.target, asked.read, asked.repair, asked.overwrite)
         await self.replications.verify(command, request.call)
         return Response(204)
 
     @described("cancel_replication_verification")
     async def cancel(self, request: NativeRequest) -> Response:
-        """End the comparisons, and forget their findings: 204."""
+        """Cancel the comparisons with the replication targets, and discard their results. Returns 204."""
         command = VerifyLinks(request.bucket, request.query.get("target", ""), cancels=True)
         await self.replications.verify(command, request.call)
         return Response(204)
 
     @described("list_replication_differences", returns=ReplicaDifferences)
     async def differences(self, request: NativeRequest) -> Response:
-        """Some of the findings of the latest comparisons."""
+        """List a sample of the differences that the latest comparisons with the replication targets have found."""
         found = await self.replications.differences(request.bucket, request.call)
         shown = [ReplicaDifference(target, one.kind, one.key, one.version_id, one.detail) for target, one in found]
         return json_response(200, ReplicaDifferences(shown))
 
     @described("put_replication", body=Configuration, headers=("If-Match",))
     async def put(self, request: NativeRequest) -> Response:
-        """Replace the rules: 204, with a header `x-trilith-warning` for each warning about the target of a new rule."""
+        """Replace the bucket's replication rules. Returns 204, with an `x-trilith-warning` header for each warning
+        about the target of a new rule."""
         body = await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
         try:
             document = decode_json(body, dict[str, object])
         except ValueError as error:
-            raise Refused("InvalidArgument", f"the rules must be a JSON object: {error}") from None
+            raise Refused("InvalidArgument", f"the replication rules must be a JSON object: {error}") from None
         return await self._replace(request, parse(document))
 
     @described("delete_replication", headers=("If-Match",))
     async def delete(self, request: NativeRequest) -> Response:
-        """Remove the rules: 204, also if there are none."""
+        """Remove the bucket's replication rules. Returns 204, even if there are none."""
         return await self._replace(request, None)
 
     async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:

@@ -1,4 +1,4 @@
-"""A native request after routing, authentication and authorization."""
+"""The type for a REST request after routing, authentication and authorization."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
@@ -13,8 +13,11 @@ from cluster.errors import Refused
 
 @dataclass(frozen=True, slots=True)
 class NativeRequest:
-    """An authorized request. Names and `query` are decoded, and empty if the path does not have them; `upload` and
-    `part` need not be the id of an upload and a number. `context` is for additional decisions about the request."""
+    """An authenticated and authorized REST request.
+
+    The path components and `query` are decoded, and are empty if the request does not have them. `upload` and `part`
+    are not validated yet. `context` is for additional authorization checks.
+    """
 
     http: Request
     bucket: str
@@ -29,15 +32,20 @@ class NativeRequest:
 
     @property
     def headers(self) -> Mapping[str, str]:
-        """The headers by lower-case name."""
+        """The request's headers by lower-case name."""
         return self.http.headers
 
     async def maybe_json[T](self, shape: type[T], what: str) -> T | None:
-        """The body, as `read_json` returns it."""
+        """Decode the JSON body as `shape`, or return None if the body is empty. `what` describes the expected body in
+        error messages."""
         return await read_json(self.http, shape, self.json_bytes_max, what=what)
 
     async def json[T](self, shape: type[T], must_be: str, what: str = "") -> T:
-        """The same for a body that is required. The refusal of an empty one says what it `must_be`."""
+        """Decode the required JSON body as `shape`. Raises Refused (MalformedJSON) if it is invalid or empty.
+
+        `must_be` completes the message "it must be ..." for an empty body, and `what` describes the expected body in
+        other errors.
+        """
         body = await self.maybe_json(shape, what or f"a value {must_be}")
         if body is None:
             raise Refused("MalformedJSON", f"the body is empty; it must be {must_be}")
@@ -46,4 +54,5 @@ class NativeRequest:
 
 type Handler = Callable[[NativeRequest], Awaitable[Response]]
 type Table = Mapping[Target, Mapping[str, tuple[str, Handler, tuple[str, ...]]]]
-"""Per kind of path and method: the action to authorize, the handler, and the query parameters."""
+"""The routing table. For each kind of path and HTTP method, it has the action to authorize, the handler and the allowed
+query parameters."""

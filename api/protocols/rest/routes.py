@@ -1,14 +1,14 @@
-"""Paths of the native dialect. Pure.
+"""Parses the paths of the REST API. Does no I/O.
 
 A key is exactly the percent-decoded bytes after `/objects/`; the key of an upload is its query parameter `key`.
 
     /objects                                        list the bucket `default`
-    /objects/{key}                                  an object of it
+    /objects/{key}                                  an object in the bucket
     /buckets                                        list buckets
     /buckets/{bucket}                               a bucket
     /buckets/{bucket}/plan                          whether it could be created
-    /buckets/{bucket}/objects                       list it
-    /buckets/{bucket}/objects/{key}                 an object of it
+    /buckets/{bucket}/objects                       list its objects
+    /buckets/{bucket}/objects/{key}                 an object in the bucket
     /buckets/{bucket}/search                        list its objects that meet conditions
     /buckets/{bucket}/versions                      list its versions
     /buckets/{bucket}/versioning                    its versioning state
@@ -17,7 +17,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/copies                        its number of replicas
     /buckets/{bucket}/copies/plan                   what a change of its existing objects would take
     /buckets/{bucket}/encryption                    the encryption of its new objects
-    /buckets/{bucket}/encryption/existing           encrypts its other objects too
+    /buckets/{bucket}/encryption/existing           encrypts its existing objects
     /buckets/{bucket}/quota                         its quota
     /buckets/{bucket}/limits                        its rate limits
     /buckets/{bucket}/lifecycle                     its lifecycle rules
@@ -53,8 +53,8 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/changes                       the changes in that feed
     /buckets/{bucket}/uploads                       list its multipart uploads, create one
     /buckets/{bucket}/uploads/{id}?key=             an upload
-    /buckets/{bucket}/uploads/{id}/parts/{n}?key=   a part of it
-    /_trilith/transactions                          operations on several objects, together or not at all
+    /buckets/{bucket}/uploads/{id}/parts/{n}?key=   a part of an upload
+    /_trilith/transactions                          atomic operations on several objects
 """
 
 from typing import Literal, NamedTuple
@@ -117,7 +117,7 @@ type Target = Literal[
 ]
 
 PREFIXES = (b"/objects", b"/buckets")
-"""Prefixes of the paths of buckets and objects."""
+"""The prefixes with which all REST paths for buckets and objects begin."""
 
 TRANSACTIONS = transactions.PATH.encode()
 
@@ -168,7 +168,7 @@ _IN_BUCKET: dict[bytes, Target] = {
 
 
 class Route(NamedTuple):
-    """A parsed path. The names are still percent-encoded."""
+    """A parsed REST path: its kind (`target`) and its components, which are still percent-encoded."""
 
     target: Target
     bucket: bytes = b""
@@ -179,7 +179,7 @@ class Route(NamedTuple):
 
 
 def match_path(path: bytes) -> Route | None:
-    """The route of a raw path, or None if it does not exist."""
+    """Parse a raw path into a route, or return None if no route matches."""
     if path.startswith(b"/objects/"):
         return Route("object", _DEFAULT, path[9:])
     if path == b"/objects":
@@ -195,7 +195,7 @@ def match_path(path: bytes) -> Route | None:
 
 
 def path_of(target: Target) -> str:
-    """The path of a target, with its names in braces."""
+    """Return the path template of a route, with placeholders such as `{bucket}`."""
     if target == "transactions":
         return transactions.PATH
     in_bucket = {each: f"/{rest.decode()}" for rest, each in _IN_BUCKET.items()}

@@ -1,7 +1,8 @@
-"""The JSON of responses in the native dialect, shared by the server and the client.
+"""The JSON types of the REST API's responses, shared by the server and the client.
 
 Clients depend on the fields, so fields may be added but never changed. A new field needs a default, because the client
-also decodes the responses of older servers. The command must start quickly, so this module imports only msgspec.
+also decodes the responses of older servers. The command line tool must start quickly, so this module imports only
+msgspec.
 """
 
 from typing import Annotated, Literal
@@ -10,8 +11,8 @@ import msgspec
 
 
 class ErrorBody(msgspec.Struct):
-    """An error. `limit` has the names and values of the limits that caused it. `operation` is the number
-    of the operation that has ended a transaction, counted from 0."""
+    """An error response. `limit` has the names and values of the limits that caused the error. For a transaction,
+    `operation` is the zero-based index of the operation that failed."""
 
     code: str
     message: str = ""
@@ -43,7 +44,7 @@ class ObjectPage(msgspec.Struct):
 
 
 class SearchPage(msgspec.Struct):
-    """One page of a search. `denied` counts the objects that were not compared, because the caller may not read their
+    """One page of search results. `denied` counts the objects that were skipped because the caller may not read their
     tags or metadata."""
 
     objects: list[ObjectEntry]
@@ -52,7 +53,7 @@ class SearchPage(msgspec.Struct):
 
 
 class ObjectRetention(msgspec.Struct):
-    """The retention of a version. It may have ended."""
+    """The object lock retention of a version. `until` may be in the past."""
 
     mode: str
     until: str
@@ -66,9 +67,9 @@ class ObjectEncryption(msgspec.Struct, omit_defaults=True):
 
 
 class ObjectMetadata(msgspec.Struct):
-    """All metadata of an object. It has `retention` and `legal_hold` if they are set and the caller may read them.
-    `lock_hidden` says that the caller may not read both, so that their absence means nothing. An `archived`
-    object is only readable while it has `restored_until`."""
+    """All metadata of an object. `retention` and `legal_hold` are included if they are set and the caller may read
+    them. If `lock_hidden` is true, the caller may not read at least one of them, so they may be set although they are
+    absent. An `archived` object is readable only while it has `restored_until`."""
 
     bucket: str
     key: str
@@ -133,8 +134,8 @@ class ObjectStored(msgspec.Struct):
 
 
 class BucketEntry(msgspec.Struct):
-    """A bucket in a listing, and after it was created. It has `object_lock`, `feed`, `encrypted`, `coded`,
-    `caching` and `compression` only if they are enabled."""
+    """A bucket, as returned by a listing or after its creation. `object_lock`, `feed`, `encrypted`, `coded`, `caching`
+    and `compression` are included only if they are enabled."""
 
     name: str
     created: str
@@ -151,8 +152,9 @@ class BucketEntry(msgspec.Struct):
 
 
 class Rewriting(msgspec.Struct):
-    """The versions of a bucket that the steward has yet to store again, and those that it has since the bucket's last
-    change. `failure` is about the latest of the `failed` ones, and `obstacle` says why all of them wait."""
+    """The progress of rewriting a bucket's objects after a change of its settings. `left` counts the versions that
+    remain, and `done` counts the versions rewritten since the last change. `failure` describes the latest of the
+    `failed` versions, and `obstacle` explains why the entire rewrite is waiting."""
 
     left: int
     left_bytes: int
@@ -164,12 +166,13 @@ class Rewriting(msgspec.Struct):
 
 
 class RewritePlan(msgspec.Struct):
-    """What a change of a bucket to `scheme`, or its encryption, would do. It is estimated unless it is `exact`.
+    """The effect of changing a bucket to `scheme`, or of encrypting it. The figures are estimates unless `exact` is
+    true.
 
-    `versions` with `bytes` of content would be stored again. The bucket's files take `stored_bytes` now,
-    `planned_bytes` afterwards, and up to `extra_bytes` more than the larger of these meanwhile. Writing `written_bytes`
-    at `bytes_per_s` takes `seconds`. The result survives the loss of any `survives_disks` disks, or of a zone if
-    `survives_zone`.
+    `versions` versions with `bytes` bytes of content would be rewritten. The bucket uses `stored_bytes` on disk now and
+    `planned_bytes` afterwards. During the rewrite it needs up to `extra_bytes` more than the larger of the two. Writing
+    `written_bytes` at `bytes_per_s` takes `seconds`. The result survives the loss of any `survives_disks` disks, and of
+    a zone if `survives_zone` is true.
     """
 
     scheme: str
@@ -187,8 +190,8 @@ class RewritePlan(msgspec.Struct):
 
 
 class BucketMetadata(BucketEntry, kw_only=True):
-    """A bucket with its exact usage. `converting`, `disks` and `rewriting` as in `BucketCopies`. If compression
-    saves anything, `compressed_bytes` is what its `bytes` take in each replica."""
+    """A bucket with its exact usage. `converting`, `disks` and `rewriting` have the same meaning as in `BucketCopies`.
+    `compressed_bytes` is the size of one replica of the data, and is included only if compression saves space."""
 
     objects: int
     bytes: int
@@ -199,8 +202,8 @@ class BucketMetadata(BucketEntry, kw_only=True):
 
 
 class QuotaEntry(msgspec.Struct, omit_defaults=True):
-    """The quota of the `bucket` or `user` with that name, and what counts against it. A limit of None is no limit.
-    `upload_bytes` is the part of `bytes` in unfinished uploads; only the responses about a bucket have it."""
+    """The quota and usage of a bucket or a user. A limit of null means unlimited. `upload_bytes` is the part of `bytes`
+    that unfinished uploads use, and is included only in responses about a bucket."""
 
     kind: str
     name: str
@@ -212,7 +215,7 @@ class QuotaEntry(msgspec.Struct, omit_defaults=True):
 
 
 class QuotaList(msgspec.Struct):
-    """The response to each request on quotas."""
+    """A list of quotas, which is the response to every quota request."""
 
     quotas: list[QuotaEntry]
 
@@ -221,18 +224,19 @@ type _Limit = Annotated[int, msgspec.Meta(gt=0, le=2**63 - 1)]
 
 
 class QuotaChange(msgspec.Struct, forbid_unknown_fields=True):
-    """The body that changes a quota. A limit of None is removed, and one that is left out stays."""
+    """The request body that changes a quota. Null removes a limit, and an omitted limit stays unchanged."""
 
     bytes_max: _Limit | msgspec.UnsetType | None = msgspec.UNSET
     objects_max: _Limit | msgspec.UnsetType | None = msgspec.UNSET
 
 
 RATE_BYTES_MIN = 65536
-"""The lowest limit of bytes a second. A download pauses after each MiB, and clients give up after a minute."""
+"""The lowest allowed bandwidth limit, in bytes per second. A throttled download pauses after each MiB, and clients time
+out after a minute."""
 
 
 class RateLimits(msgspec.Struct, forbid_unknown_fields=True):
-    """The rate limits of a bucket or a user. None is no limit. In a change, a limit that is left out stays."""
+    """The rate limits of a bucket or a user. Null means unlimited. In an update, an omitted limit stays unchanged."""
 
     requests_per_s: _Limit | msgspec.UnsetType | None = msgspec.UNSET
     bytes_per_s: Annotated[int, msgspec.Meta(ge=RATE_BYTES_MIN, le=2**63 - 1)] | msgspec.UnsetType | None = (
@@ -241,9 +245,10 @@ class RateLimits(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class BucketCopies(msgspec.Struct):
-    """The number of replicas of each chunk. `converting`: objects stored before the last change may still have another
-    number. `disks`: how many disks there are; with fewer than `copies`, that many replicas are missing. A bucket
-    that is `coded`, like `4+2`, has no `copies`. `rewriting` is present while versions wait for new files."""
+    """The redundancy of a bucket. `copies` is the number of replicas of each chunk, or null if the bucket has an
+    erasure coding such as `4+2` in `coded`. While `converting` is true, objects from before the last change may still
+    have another number of replicas. `disks` is the number of disks; if it is below `copies`, chunks are
+    under-replicated. `rewriting` is included while versions are waiting to be rewritten."""
 
     copies: int | None
     converting: bool
@@ -259,8 +264,8 @@ class BucketVersioning(msgspec.Struct):
 
 
 class DefaultEncryption(msgspec.Struct, forbid_unknown_fields=True):
-    """The encryption of a bucket's new objects whose requests ask for none. With the `mode` None they stay plain. `key`
-    belongs to `SSE-KMS`. `block_customer_keys` refuses new objects with SSE-C."""
+    """The encryption for a bucket's new objects if a request specifies none. If `mode` is null, the objects are not
+    encrypted. `key` is only for `SSE-KMS`. `block_customer_keys` refuses new objects with SSE-C."""
 
     mode: Literal["SSE-S3", "SSE-KMS"] | None
     key: str | None = None
@@ -291,7 +296,7 @@ class BucketPage(msgspec.Struct):
 
 
 class UploadEntry(msgspec.Struct):
-    """A multipart upload in a listing, and after it was created."""
+    """A multipart upload, as returned by a listing or after its creation."""
 
     upload_id: str
     bucket: str
@@ -308,7 +313,7 @@ class UploadPage(msgspec.Struct):
 
 
 class PartEntry(msgspec.Struct):
-    """A part of an upload in a listing, and after it was written."""
+    """A part of a multipart upload, as returned by a listing or after it was uploaded."""
 
     number: int
     size: int
@@ -330,8 +335,9 @@ class UploadMetadata(UploadEntry):
 
 
 class BucketCompression(msgspec.Struct):
-    """Whether a bucket compresses its new objects, and whether that includes the `encrypted` ones. With `existing`, its
-    other objects are compressed or decompressed in the background to match."""
+    """The compression settings of a bucket. `compress` compresses new objects, and `encrypted` includes encrypted
+    objects. With `existing`, the objects that are already stored are compressed or decompressed in the background to
+    match."""
 
     compress: bool
     encrypted: bool = False
@@ -339,17 +345,17 @@ class BucketCompression(msgspec.Struct):
 
 
 class BucketCaching(msgspec.Struct):
-    """`cache_control` is that of a bucket's public objects that have none. With `edge_responses`, edges answer public
-    reads without the origin."""
+    """The caching settings of a bucket. `cache_control` is the default Cache-Control for public objects that have none.
+    With `edge_responses`, edges serve public reads without contacting the origin."""
 
     cache_control: str = ""
     edge_responses: bool = False
 
 
 class BucketFeed(msgspec.Struct):
-    """The change feed of a bucket. It is on while it is `switched` on, has `targets`, or edges keep responses of the
-    bucket. It has all changes from the time `since` on, in `bytes`. While it is `full`, the bucket's objects cannot be
-    changed."""
+    """The state of a bucket's change feed. The feed is on if it was `switched` on, if it has notification `targets`, or
+    if edges cache the bucket's responses. It has all changes from the time `since`, which use `bytes` bytes. While it
+    is `full`, the bucket's objects cannot be changed."""
 
     feed: bool
     switched: bool = False
@@ -360,9 +366,9 @@ class BucketFeed(msgspec.Struct):
 
 
 class ChangeEntry(msgspec.Struct, omit_defaults=True):
-    """One change of an object; `cursor` continues after it. `version_id` is None while versioning is off. `user`,
-    `address` and `request_id` are left out for the cluster's own work, and for a caller who may not see them. The
-    changes of one `transaction` follow each other, and all but the last say that it `continues`."""
+    """One change of an object. Pass its `cursor` to continue after it. `version_id` is null while versioning is off.
+    `user`, `address` and `request_id` are omitted for the cluster's own changes, and if the caller may not see them.
+    The changes of one `transaction` are consecutive, and `continues` is true in all but the last."""
 
     cursor: str
     time: str
@@ -380,7 +386,8 @@ class ChangeEntry(msgspec.Struct, omit_defaults=True):
 
 
 class ChangePage(msgspec.Struct):
-    """Changes in order. `cursor` continues after them, and `more` says that the feed has later ones already."""
+    """One page of changes, in order. Pass `cursor` to continue after them. `more` is true if later changes are already
+    available."""
 
     changes: list[ChangeEntry]
     cursor: str

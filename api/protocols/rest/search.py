@@ -1,4 +1,4 @@
-"""The handler of a search for objects."""
+"""The REST handler that searches for objects by name, size, date, type, tags or metadata."""
 
 import re
 from collections.abc import Mapping
@@ -26,21 +26,22 @@ _CONDITIONS = ("tags", "meta", "type", "match", "path", "larger", "smaller", "cr
 
 @dataclass(frozen=True, slots=True)
 class SearchHandler:
-    """Lists the objects that meet conditions."""
+    """The REST handler that lists the objects that match search conditions."""
 
     meta: Metadata
     authorizer: Authorizer
     cursors: Cursors
 
     def routes(self) -> Table:
-        """Its row in the table of routes."""
+        """Return the route of this handler."""
         return {"search": {"GET": ("s3:ListBucket", self.get, (*_CONDITIONS, "prefix", "limit", "cursor"))}}
 
     @described("find_objects", returns=schema.SearchPage)
     async def get(self, request: NativeRequest) -> Response:
-        """The current versions that meet all conditions. A page may be empty before the end.
+        """Find the current objects that match all conditions. A page may be empty although more pages follow.
 
-        `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`."""
+        `tags` also needs `s3:GetObjectTagging` on each object, and `meta` needs `s3:GetObject`.
+        """
         given = request.query
         check_key_part("prefix", prefix := given.get("prefix", ""))
         scope = ("search", request.bucket, prefix)
@@ -69,11 +70,14 @@ def _filter(given: Mapping[str, str]) -> Filter:
 
 
 def _metadata(text: str) -> dict[str, str]:
-    """The entries by their stored names. A name may be given with the prefix of its header."""
+    """Parse the `meta` search parameter into user metadata by lower-case name. The `x-amz-meta-` prefix of a name is
+    optional."""
     given = parse_query(text.encode())
     stored = {name.lower().removeprefix("x-amz-meta-"): value for name, value in given.items()}
     if len(stored) < len(given):
-        raise Refused("InvalidArgument", "meta has a name more than once; the letter case of names has no meaning")
+        raise Refused(
+            "InvalidArgument", "the parameter meta has a name more than once; metadata names are case-insensitive"
+        )
     return stored
 
 

@@ -1,4 +1,5 @@
-"""The handler of `POST /_trilith/transactions`. It checks the JSON of each operation, and turns it into a step."""
+"""The handler for `POST /_trilith/transactions`. It validates the JSON of each operation, and converts it to a
+transaction step."""
 
 import re
 from dataclasses import dataclass, replace
@@ -67,12 +68,13 @@ _OF_OPERATIONS = (
     "x-amz-storage-class",
     "x-amz-tagging",
 )
-"""Headers that are refused, because a client may wrongly expect them to apply to the operations."""
+"""The prefixes of the headers that a transaction request must not have, because a client may wrongly expect them to
+apply to its operations."""
 
 
 @dataclass(frozen=True, slots=True)
 class TransactionHandler:
-    """Requests that run a transaction."""
+    """The REST handler that runs a transaction."""
 
     transactions: Transactions
     authorizer: Authorizer
@@ -80,12 +82,13 @@ class TransactionHandler:
 
     @described("run_transaction", body=Transaction, returns=TransactionDone)
     async def post(self, request: NativeRequest) -> Response:
-        """Apply up to 100 operations together or not at all. Each needs the permissions that it would need alone. An
-        error names its `operation`, counted from 0; a false condition is 412. Signature Version 4 is accepted too."""
+        """Apply up to 100 operations atomically. Each operation needs the same permissions as a separate request. An
+        error has the zero-based index of the failed operation in `operation`; a failed condition returns 412. Signature
+        Version 4 is accepted too."""
         operations = await self._operations(request)
         steps: list[Step] = []
         notes = [Notes() for _ in operations]
-        code = "OutcomeUnknown"  # for the audit log, if the request is cancelled
+        code = "OutcomeUnknown"  # the audit log gets this code if the request is cancelled
         try:
             for number, operation in enumerate(operations):
                 with numbered(number):
@@ -107,10 +110,15 @@ class TransactionHandler:
     async def _operations(self, request: NativeRequest) -> list[AnyOperation]:
         for name in request.headers:
             if name.startswith(_OF_OPERATIONS):
-                raise Refused("InvalidHeader", f"header {name[:80]!r} has no effect here; use the operations' fields")
+                raise Refused(
+                    "InvalidHeader",
+                    f"header {name[:80]!r} is not allowed in a transaction; use the fields of the individual "
+                    "operations",
+                )
         expected = expected_digests(request.headers)
         body = await read_whole(request.http, self.limits.transaction_bytes_max, limit="transaction_bytes_max")
-        request.call.deadline = max(request.call.deadline, request.http.deadline)  # the body may have waited for memory
+        # The HTTP deadline was extended if reading the body waited for memory.
+        request.call.deadline = max(request.call.deadline, request.http.deadline)
         if expected.values:
             digester = Digester(expected.values)
             digester.update(body)
@@ -118,11 +126,11 @@ class TransactionHandler:
         try:
             operations = decode_json(body, Transaction).operations
         except ValueError as error:
-            raise Refused("MalformedJSON", f"the body is not the JSON of a transaction ({error})") from None
+            raise Refused("MalformedJSON", f"the request body is not valid JSON for a transaction ({error})") from None
         if not operations:
-            raise Refused("InvalidArgument", "a transaction has at least one operation")
+            raise Refused("InvalidArgument", "a transaction must have at least one operation")
         if len(operations) > OPERATIONS_MAX:
-            message = f"a transaction has at most {OPERATIONS_MAX} operations, not {len(operations)}"
+            message = f"a transaction may have at most {OPERATIONS_MAX} operations, not {len(operations)}"
             raise Refused("TransactionTooLarge", message, limit={"operations_max": OPERATIONS_MAX})
         return operations
 
@@ -141,13 +149,14 @@ def _result(operation: AnyOperation, step: Step, done: ObjectDone) -> OperationR
         return result
     result.version_id = done_version(done) if step.name.which is None else which_id(step.name.which)
     result.delete_marker = done.delete_marker
-    if not isinstance(step, Delete | Tag):  # their permissions do not cover a read
+    if not isinstance(step, Delete | Tag):  # permission to delete or tag does not allow reading the ETag and size
         result.etag, result.size = done.etag, done.size
     return result
 
 
 def _noted(step: Step, notes: Notes, code: str) -> list[ObjectNote]:
-    """The entries of a step in the audit log. A rename has two: its decision is about the deletion of the source."""
+    """Return the audit log records for a step. A rename has two records, and its authorization decision goes into the
+    record for the deleted source."""
     decision = "" if notes.decision is None else f"{notes.action}: {notes.decision}"
     named = [(step.source, decision), (step.name, "")] if isinstance(step, Rename) else [(step.name, decision)]
     return [
@@ -157,14 +166,15 @@ def _noted(step: Step, notes: Notes, code: str) -> list[ObjectNote]:
 
 
 HEADER_CHARACTERS_MAX = 8 * KIB
-"""A stored header or a condition (S3 allows as many bytes for all headers of a PUT)."""
+"""The maximum length of a stored header or a condition in a transaction. S3 allows this many bytes for all headers of a
+PUT."""
 
 _HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 
 
 def step_of(operation: AnyOperation, limits: Limits) -> Step:
-    """The step of an operation. Raises Refused."""
+    """Validate an operation, and convert it to a transaction step. Raises Refused if it is invalid."""
     bucket, condition = operation.bucket, _condition(operation)
     name = _name(bucket, operation.key, getattr(operation, "version_id", None))
     match operation:
@@ -188,14 +198,17 @@ def step_of(operation: AnyOperation, limits: Limits) -> Step:
 
 def _put(put: PutOperation, name: ObjectName, condition: Condition, limits: Limits) -> Put | Complete:
     if [put.text, put.base64, put.upload_id].count(None) != 2:
-        raise _invalid("a put has exactly one of text, base64 and upload_id")
+        raise _invalid("a put operation must have exactly one of text, base64 and upload_id")
     if put.upload_id is None:
         if put.parts is not None:
-            raise _invalid("only a put with an upload_id has parts")
+            raise _invalid("a put operation can have parts only together with upload_id")
         content = put.base64 or (put.text or "").encode()
         return Put(name, condition, _new(put, _description(put, limits)), content)
     if {put.content_type, put.storage_class, put.encryption} != {None} or put.headers or put.metadata or put.tags:
-        raise _invalid("an upload gets its metadata, tags, storage class and encryption when it is created")
+        raise _invalid(
+            "a put operation with upload_id cannot set metadata, tags, storage class or encryption; "
+            "set them when you create the upload"
+        )
     parts = None if put.parts is None else tuple(NamedPart(part.number, part.etag) for part in put.parts)
     return Complete(name, condition, parse_upload_id(put.upload_id), parts)
 
@@ -204,7 +217,7 @@ def _new[D: (Description, Changes)](operation: PutOperation | CopyOperation, des
     asked, choice = operation.encryption, None
     if asked is not None:
         if asked.key and asked.mode != "SSE-KMS":
-            raise _invalid("only the mode SSE-KMS has a key")
+            raise _invalid("a key can be specified only with the encryption mode SSE-KMS")
         choice = Choice("kms" if asked.mode == "SSE-KMS" else "s3", asked.key)
     storage_class = "" if operation.storage_class is None else requested_class({STORAGE_CLASS: operation.storage_class})
     return NewObject(described, encryption=choice, storage_class=storage_class)
@@ -213,11 +226,15 @@ def _new[D: (Description, Changes)](operation: PutOperation | CopyOperation, des
 def _description(operation: PutOperation | CopyOperation, limits: Limits) -> Description:
     headers = {name.lower(): value for name, value in (operation.headers or {}).items()}
     if other := headers.keys() - STORED_HEADERS:
-        raise _invalid(f"the header {min(other)[:80]!r} is not stored; allowed: {', '.join(STORED_HEADERS)}")
+        raise _invalid(
+            f"the header {min(other)[:80]!r} cannot be stored with an object; allowed: {', '.join(STORED_HEADERS)}"
+        )
     headers["content-type"] = operation.content_type or ""
     for name, value in (operation.metadata or {}).items():
         if not name.isascii() or not _HEADER_NAME.fullmatch(name.lower()):
-            raise _invalid(f"the metadata name {name[:80]!r} is not possible in the name of a header")
+            raise _invalid(
+                f"the metadata name {name[:80]!r} has characters that are not allowed in an HTTP header name"
+            )
         headers[METADATA_PREFIX + name.lower()] = value
     described = description({name: _header_value(name, value) for name, value in headers.items()}, limits)
     return replace(described, tags=check_tags(operation.tags or {}, OBJECT_TAGS_MAX))
@@ -225,7 +242,9 @@ def _description(operation: PutOperation | CopyOperation, limits: Limits) -> Des
 
 def _header_value(name: str, value: str) -> str:
     if len(value) > HEADER_CHARACTERS_MAX or _CONTROL.search(value):
-        raise _invalid(f"{name[:80]} has at most {HEADER_CHARACTERS_MAX} characters, and no control characters")
+        raise _invalid(
+            f"the value of {name[:80]} must have at most {HEADER_CHARACTERS_MAX} characters, and no control characters"
+        )
     return value.strip()
 
 
@@ -237,7 +256,7 @@ def _condition(given: AnyOperation | CopySource | RenameSource) -> Condition:
     match = None if given.if_match is UNSET else _header_value("if_match", given.if_match)
     none_match = None if given.if_none_match is UNSET else _header_value("if_none_match", given.if_none_match)
     condition = Condition(parse_tags(match, weak=False), parse_tags(none_match, weak=True))
-    if condition.if_none_match == ():  # it would hold for every object
+    if condition.if_none_match == ():  # an empty list of ETags would be satisfied by every object
         raise _invalid('if_none_match must be an ETag or "*"')
     return condition
 

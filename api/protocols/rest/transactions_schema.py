@@ -1,4 +1,5 @@
-"""The JSON of a transaction and of its response. The command line uses it too, so it imports only msgspec."""
+"""The JSON types for a transaction and its response. The command line tool uses them too, so this module imports only
+msgspec."""
 
 from typing import Literal
 
@@ -6,11 +7,13 @@ import msgspec
 from msgspec import UNSET, UnsetType
 
 PATH = "/_trilith/transactions"
-"""No bucket can have the name `_trilith`."""
+"""The path of the transaction endpoint. It cannot collide with a bucket, because `_trilith` is not a valid bucket
+name."""
 
 
 class _Strict(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A misspelt field is an error, so that no condition is ever dropped."""
+    """The base class for JSON types that reject unknown fields, so that a misspelt condition is never silently
+    dropped."""
 
 
 class _Conditional(_Strict, frozen=True, kw_only=True):
@@ -24,7 +27,7 @@ class _Operation(_Conditional, frozen=True, kw_only=True, tag_field="op"):
 
 
 class NewEncryption(_Strict, frozen=True, kw_only=True):
-    """The encryption of a new object, instead of its bucket's default. `key` belongs to `SSE-KMS`."""
+    """The encryption of a new object, which overrides the bucket's default. `key` is only for `SSE-KMS`."""
 
     mode: Literal["SSE-S3", "SSE-KMS"]
     key: str = ""
@@ -40,15 +43,15 @@ class _Writing(_Operation, frozen=True, kw_only=True):
 
 
 class StagedPart(_Strict, frozen=True, kw_only=True):
-    """A part of a staged upload."""
+    """A part of the multipart upload that a put operation completes."""
 
     number: int
     etag: str
 
 
 class PutOperation(_Writing, frozen=True, kw_only=True, tag="put"):
-    """Write an object. It has one of `text`, `base64` and `upload_id`. An upload already has its metadata, and all its
-    parts count unless `parts` names some."""
+    """Write an object. Specify exactly one of `text`, `base64` and `upload_id`. With `upload_id`, the object gets the
+    upload's metadata, and all of its parts unless `parts` selects some."""
 
     text: str | None = None
     base64: bytes | None = None
@@ -57,14 +60,15 @@ class PutOperation(_Writing, frozen=True, kw_only=True, tag="put"):
 
 
 class CopySource(_Conditional, frozen=True, kw_only=True):
-    """The object that is copied, by default in the bucket of the copy."""
+    """The source object of a copy. `bucket` defaults to the destination bucket."""
 
     bucket: str | None = None
     version_id: str | None = None
 
 
 class CopyOperation(_Writing, frozen=True, kw_only=True, tag="copy"):
-    """Copy an object. Any of `content_type`, `headers` and `metadata` replaces all three."""
+    """Copy an object. If any of `content_type`, `headers` and `metadata` is given, none of the three is copied from the
+    source."""
 
     source: CopySource
 
@@ -74,7 +78,7 @@ class RenameSource(_Conditional, frozen=True, kw_only=True):
 
 
 class RenameOperation(_Operation, frozen=True, kw_only=True, tag="rename"):
-    """Give an object of the same bucket this key."""
+    """Rename the object `source` to `key`, within the same bucket."""
 
     source: RenameSource
 
@@ -103,14 +107,14 @@ type AnyOperation = PutOperation | CopyOperation | RenameOperation | DeleteOpera
 
 
 class Transaction(_Strict, frozen=True, kw_only=True):
-    """Operations that happen together or not at all, in this order."""
+    """A list of operations that are applied atomically and in order."""
 
     operations: list[AnyOperation]
 
 
 class OperationResult(msgspec.Struct, omit_defaults=True):
-    """The result of one operation. `existed`: the key had an object before. `etag` and `size` are those of an object
-    that was written or checked. There is a `version_id` if the bucket has versions."""
+    """The result of one operation. `existed` is true if the key had an object before. `etag` and `size` describe the
+    object that was written or checked. `version_id` is included if the bucket is versioned."""
 
     op: str
     bucket: str
@@ -123,7 +127,7 @@ class OperationResult(msgspec.Struct, omit_defaults=True):
 
 
 class TransactionDone(msgspec.Struct):
-    """The time of all changes of a transaction, and the results in the order of its operations."""
+    """The response to a transaction: the time of its changes, and the results in the order of its operations."""
 
     time: str
     results: list[OperationResult]

@@ -1,8 +1,8 @@
-"""Handlers for multipart uploads: create, write parts, list parts, complete, abort.
+"""REST handlers for multipart uploads: create, upload parts, list parts, complete and abort.
 
 Parts are verified and stored like objects, and nothing is visible before the upload is completed. All parts but the
-last have at least `part_bytes_min`. The request that completes an upload names its parts with their ETags; without a
-body it means all parts.
+last must have at least `part_bytes_min` bytes. The request that completes an upload lists its parts with their ETags;
+without a body, it uses all parts.
 """
 
 import msgspec
@@ -55,7 +55,7 @@ class Completion(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class UploadHandlers:
-    """Requests on one upload."""
+    """REST handlers for a single multipart upload."""
 
     def __init__(self, operations: Operations, cursors: Cursors, limits: Limits) -> None:
         self._uploads = operations.uploads
@@ -66,7 +66,7 @@ class UploadHandlers:
 
     @described("create_upload", returns=UploadEntry, status=201, headers=NEW_OBJECT)
     async def create(self, request: NativeRequest) -> Response:
-        """Create an upload of `key`, with the metadata in the headers: 201."""
+        """Create a multipart upload for `key`, with the metadata in the headers. Returns 201."""
         _refuse_copy(request)
         refuse_body(request.http, "a request that creates an upload")
         new = NewObject(
@@ -81,10 +81,12 @@ class UploadHandlers:
 
     @described(body=bytes | None, returns=PartEntry, headers=(*CONTENT, "X-Copy-Source-Range"))
     async def put_part(self, request: NativeRequest) -> Response:
-        """Store the body as a part, or copy it from X-Copy-Source. It replaces a part with the same number."""
+        """Upload a part, or copy it from X-Copy-Source. It replaces any part with the same number."""
         headers = request.headers
         if "content-range" in headers:
-            raise Refused("InvalidArgument", "content-range is not possible with PUT: a part is written whole")
+            raise Refused(
+                "InvalidArgument", "content-range is not allowed with PUT: a part must be uploaded in a single request"
+            )
         upload, number = parse_upload_id(request.upload), part_number(request.part)
         if COPY_SOURCE in headers:
             stored = await self._copy(request, upload, number)
@@ -127,7 +129,7 @@ class UploadHandlers:
 
     @described("get_upload", returns=UploadMetadata)
     async def get(self, request: NativeRequest) -> Response:
-        """The upload with one page of its parts, by number."""
+        """Get a multipart upload with one page of its parts, ordered by part number."""
         query = request.query
         limit = page_limit(query, LIST_LIMIT_MAX)
         upload = parse_upload_id(request.upload)
@@ -140,7 +142,8 @@ class UploadHandlers:
 
     @described("complete_upload", body=Completion | None, returns=ObjectStored, status=(200, 201), headers=CONDITIONS)
     async def complete(self, request: NativeRequest) -> Response:
-        """Write the object from the parts: 201 if the key had none, else 200."""
+        """Complete a multipart upload by creating the object from its parts. Returns 201 if the key was new, otherwise
+        200."""
         _refuse_copy(request)
         condition = parse_conditions(request.headers)
         upload = parse_upload_id(request.upload)
@@ -148,7 +151,7 @@ class UploadHandlers:
             request.http,
             Completion,
             self._limits.completion_bytes_max,
-            what="parts, each with number and etag",
+            what="a list of parts, each with number and etag",
             limit="completion_bytes_max",
         )
         written = await self._uploads.complete(
@@ -164,7 +167,7 @@ class UploadHandlers:
 
     @described("abort_upload")
     async def abort(self, request: NativeRequest) -> Response:
-        """Abort the upload and discard its parts: 204."""
+        """Abort a multipart upload, and discard its parts. Returns 204."""
         upload = parse_upload_id(request.upload)
         await self._uploads.abort(request.bucket, request.key, upload, request.call)
         return Response(204)
@@ -172,4 +175,4 @@ class UploadHandlers:
 
 def _refuse_copy(request: NativeRequest) -> None:
     if COPY_SOURCE in request.headers:
-        raise Refused("InvalidArgument", f"{COPY_SOURCE} is possible with PUT of an object or of a part")
+        raise Refused("InvalidArgument", f"the header {COPY_SOURCE} is allowed only in a PUT of an object or a part")

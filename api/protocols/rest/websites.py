@@ -12,14 +12,15 @@ from cluster.config import Config
 
 
 class WebsiteReport(msgspec.Struct, frozen=True):
-    """The `website` of a bucket, or None, and the `hosts` under which it would be served."""
+    """The website configuration of a bucket (null if it has none), and the `hosts` under which the website would be
+    served."""
 
     website: Website | None
     hosts: list[str]
 
 
 class WebsiteHandlers:
-    """Requests on the website of a bucket."""
+    """REST handlers for the website configuration of a bucket."""
 
     def __init__(self, buckets: Buckets, config: Config) -> None:
         self._buckets = buckets
@@ -27,13 +28,13 @@ class WebsiteHandlers:
 
     @described("get_website", returns=WebsiteReport)
     async def get(self, request: NativeRequest) -> Response:
-        """The website."""
+        """Get the bucket's website configuration."""
         return self._report(request, await WEBSITE.get(self._buckets, request.bucket, request.call))
 
     @described("put_website", body=Website, returns=WebsiteReport)
     async def put(self, request: NativeRequest) -> Response:
-        """Replace the website."""
-        body = await request.json(Website, 'like {"index": "index.html"}', "a website")
+        """Replace the bucket's website configuration."""
+        body = await request.json(Website, 'like {"index": "index.html"}', "a website configuration")
         await WEBSITE.put(self._buckets, request.bucket, checked(body), request.call)
         return self._report(request, body)
 

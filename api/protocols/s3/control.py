@@ -115,7 +115,7 @@ async def _added(request: S3Request) -> dict[str, str]:
     """Read the tags to add from the body of a TagResource request."""
     document = await read_document(request, "TagResourceRequest")
     xml.check_children(document, "Tags")
-    return parse_tags(xml.required_child(document, "Tags"), most=BUCKET_TAGS_MAX)
+    return parse_tags(xml.required_child(document, "Tags"), tags_max=BUCKET_TAGS_MAX)
 
 
 def _removed(query: bytes) -> tuple[str, ...]:

@@ -1,6 +1,8 @@
-"""Authenticates a call that is no S3 operation, such as a transaction, by a Signature Version 4 for S3.
+"""Authenticates requests that are not S3 operations, such as transactions, with a Signature Version 4 for the service
+S3.
 
-The signature must be in the header. A presigned URL does not cover the body, so its holder could choose what is done.
+The signature must be in the Authorization header. A presigned URL does not cover the body, so anyone who has the URL
+could choose what the request does.
 """
 
 import hashlib
@@ -22,14 +24,16 @@ from cluster.errors import Refused
 
 @dataclass(frozen=True, slots=True)
 class SignedCalls:
-    """`api.protocols.rest.dialect.Signed`. A call has at most `bytes_max` in its body."""
+    """Authenticates REST requests that have an AWS signature; implements `api.protocols.rest.dialect.Signed`. The body
+    may have at most `bytes_max` bytes."""
 
     authentication: SignatureAuthentication
     bytes_max: int
 
     async def __call__(self, request: Request) -> tuple[Principal, Request, Context]:
-        """The sender, the request with its body as it was signed, and its condition keys. Raises Refused."""
-        if HEADER not in request.headers:  # signers that are not made for S3 hash the body without naming the hash
+        """Verify the signature, and return the caller, the request with its verified body, and its policy context.
+        Raises Refused if the signature is invalid."""
+        if HEADER not in request.headers:  # generic SigV4 signers hash the body but do not send x-amz-content-sha256
             request = await self._with_hash(request)
         sender = await self.authentication.authenticate_control(request)
         headers = request.headers
@@ -44,7 +48,7 @@ class SignedCalls:
             async for piece in request.body:
                 document_memory.append(body, piece)
                 if len(body) > self.bytes_max:
-                    raise Refused("EntityTooLarge", f"the body has more than {self.bytes_max} bytes")
+                    raise Refused("EntityTooLarge", f"the request body is larger than {self.bytes_max} bytes")
 
         async def again() -> AsyncIterator[bytes]:
             yield bytes(body)

@@ -1,7 +1,7 @@
-"""Serves the requests of people who have a link: an object, or the page of a folder.
+"""Serves share links, which lead to an object or to an HTML page that lists a folder.
 
-Only the bucket, the key and the headers of a download come from the visitor. They become a request of S3 in the name of
-the link's owner, so the owner's permissions decide as they do for a presigned URL.
+Only the bucket, the key and the download headers come from the visitor. They are turned into an S3 request on behalf of
+the link's owner, so the owner's permissions apply, as with a presigned URL.
 """
 
 from copy import replace
@@ -26,12 +26,12 @@ from cluster.text import human_bytes
 _PASSED = frozenset({*CONDITION_HEADERS, "if-range", "range", "origin", "referer", "user-agent"})
 
 _PRIVATE: Headers = (
-    ("cache-control", "private, no-cache"),  # a revoked link must end for caches too
+    ("cache-control", "private, no-cache"),  # caches must stop serving a link once it is revoked
     ("referrer-policy", "no-referrer"),
     ("x-robots-tag", "noindex"),
 )
 _WITHOUT_SCRIPTS = (("content-security-policy", "sandbox allow-downloads"),)
-"""A script in a shared page could send the token away."""
+"""The header that disables scripts in a shared HTML page, because a script could leak the link's token."""
 
 _OF_PAGE: Headers = (
     ("content-type", "text/html; charset=utf-8"),
@@ -47,10 +47,10 @@ _STYLE = (
 
 
 class Visits:
-    """Answers the requests that have the token of a stored link in their query.
+    """Handles the requests that have the token of a share link in their query.
 
-    It looks the token up in `links`, and lets `s3` serve the object or the listing with the permissions of the link's
-    owner. A request may name its bucket in the host, as in `BUCKET.DOMAIN`, if that domain is one of the `domains`.
+    It looks up the token in `links`, and has `s3` serve the object or the listing with the permissions of the link's
+    owner. A request may specify its bucket as `BUCKET.DOMAIN` if the domain is in `domains`.
     """
 
     def __init__(self, links: Links, s3: S3Dialect, domains: tuple[str, ...]) -> None:
@@ -59,7 +59,8 @@ class Visits:
         self._domains = domains
 
     async def handle(self, request: Request) -> Response:
-        """The response to a request whose query has `PARAMETER`, also for an error."""
+        """Handle a request that has a link token (`PARAMETER`) in its query. Errors are returned as HTML pages, not
+        raised."""
         request.notes.operation = "OpenLink"
         try:
             return await self._visit(request)
@@ -67,7 +68,7 @@ class Visits:
             return self.error(error, request.request_id, request.method, request.path)
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
-        """The response that stands for an error."""
+        """Return the HTML page for an error."""
         return _for_people(self._s3.error(error, request_id, method, path))
 
     async def _visit(self, request: Request) -> Response:
@@ -78,7 +79,7 @@ class Visits:
         opened = await self._links.open(bucket, token, Call(ANONYMOUS, request.deadline, request.request_id))
         if opened is None or request.method not in ("GET", "HEAD") or not opened[0].covers(key):
             request.notes.attempt("s3:GetObject", f"arn:aws:s3:::{bucket}/{key}")
-            request.notes.refuse("the link has ended, or does not cover this request")
+            request.notes.refuse("the share link is invalid, expired or revoked, or does not cover this request")
             return _for_people(Response(403, error_code="AccessDenied"))
         link, owner = opened
         request.notes.access_key = link.access_key
@@ -107,12 +108,16 @@ class Visits:
         sent = replace(
             visit, path=path.encode(), query=urlencode(query).encode(), headers=headers, body=NO_BODY, length=0
         )
-        signature = Signature(IN_QUERY, ALGORITHM, link.created_s)  # policies against presigned URLs cover links too
+        # So policies that restrict presigned URLs also apply to links.
+        signature = Signature(IN_QUERY, ALGORITHM, link.created_s)
         return await self._s3.respond(sent, sender=Authenticated(owner, EnclosedPayload(b""), sent, signature))
 
 
 def _folder(listed: xml.Node, link: Link, bucket: str, folder: str, token: str, start: int) -> Response:
-    """The page of a folder. Its paths begin at `start`, which leaves out a bucket that the host names."""
+    """Render the HTML page that lists a shared folder.
+
+    The first `start` characters of each link's path are dropped, which removes the bucket if it is in the host name.
+    """
 
     def row(key: str, text: str, note: str = "", more: str = "") -> str:
         path = link_path(bucket, key, token)[start:] + more
@@ -130,10 +135,14 @@ def _folder(listed: xml.Node, link: Link, bucket: str, folder: str, token: str, 
 
 
 def _for_people(failed: Response) -> Response:
-    """The page for an error. It does not tell a link that has ended from one that never existed."""
-    title, advice = "This link does not work", "It has ended, or it is incomplete. Ask its sender for a new link."
+    """Convert an S3 error response to an HTML page for visitors. The page does not reveal whether a link has expired or
+    never existed."""
+    title, advice = (
+        "This link does not work",
+        "The link has expired, was revoked, or is incomplete. Ask its sender for a new link.",
+    )
     if failed.status == 404:
-        title, advice = "There is no such file", "It was deleted or renamed."
+        title, advice = "There is no such file", "The shared file was deleted or renamed."
     elif failed.status >= 500:
         title, advice = "The file is not available at the moment", "Try again later."
     kept = tuple(one for one in failed.headers if one[0] in ("retry-after", "content-range"))

@@ -1,8 +1,8 @@
-"""Serves the website of a bucket.
+"""Serves the static website of a bucket.
 
-Each page is an anonymous GetObject of the S3 dialect, so permissions, conditions, ranges and CORS are those of S3. The
-query is ignored. Unlike in the S3 API, a missing key that everybody might read gives 404 without the right to list.
-Source: S3, 'Website endpoints'.
+Each page is an anonymous GetObject request to the S3 API, so permissions, conditions, ranges and CORS work as in S3.
+The query is ignored. Unlike in the S3 API, a missing key that would be publicly readable returns 404 even without the
+permission to list the bucket. Source: S3, 'Website endpoints'.
 """
 
 from copy import replace
@@ -32,7 +32,7 @@ _IN_URL = "/:@!$&'()*+,;="
 
 @lru_cache(maxsize=16)
 def website_bucket(host: str, websites: tuple[str, ...]) -> str | None:
-    """The bucket whose website has this Host header, or None."""
+    """Return the bucket whose website is served under this Host header, or None."""
     name = host_name(host)
     if name in websites:
         return name
@@ -41,7 +41,7 @@ def website_bucket(host: str, websites: tuple[str, ...]) -> str | None:
 
 
 class WebsiteDialect:
-    """Handles the requests to the hosts of `websites`. Its methods never raise a TrilithError."""
+    """Handles the requests to the website hosts in `websites`. Its methods never raise a TrilithError."""
 
     def __init__(self, s3: S3Dialect, buckets: Buckets, websites: tuple[str, ...]) -> None:
         self._s3 = s3
@@ -49,11 +49,11 @@ class WebsiteDialect:
         self._websites = websites
 
     def bucket_of(self, host: str) -> str | None:
-        """The bucket whose website has this Host header, or None."""
+        """Return the bucket whose website is served under this Host header, or None."""
         return website_bucket(host, self._websites)
 
     async def handle(self, request: Request) -> Response:
-        """The response to a request, also for an error."""
+        """Handle a website request. Errors are returned as HTML pages, not raised."""
         try:
             response = await self._serve(request)
         except TrilithError as error:
@@ -62,7 +62,7 @@ class WebsiteDialect:
         return response
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
-        """The page for an error."""
+        """Return the HTML page for an error."""
         return _error_page(self._s3.error(error, request_id, "HEAD", path), request_id, method)
 
     async def _serve(self, request: Request) -> Response:
@@ -70,10 +70,12 @@ class WebsiteDialect:
         if request.method == "OPTIONS":
             return await self._read(request, bucket, b"")
         if request.method not in ("GET", "HEAD"):
-            raise Refused("MethodNotAllowed", f"a website allows {_METHODS}", detail={"allow": _METHODS})
+            raise Refused(
+                "MethodNotAllowed", f"a website allows only the methods {_METHODS}", detail={"allow": _METHODS}
+            )
         website = await WEBSITE.get(self._buckets, bucket, Call(ANONYMOUS, request.deadline, request.request_id))
         if website is None:
-            raise Refused("NoSuchWebsiteConfiguration", "the bucket is no website")
+            raise Refused("NoSuchWebsiteConfiguration", "the bucket has no website configuration")
         key = unquote_to_bytes(request.path[1:])
         if website.redirect_all is not None:
             return _redirected(request, website.redirect_all, key)
@@ -93,18 +95,19 @@ class WebsiteDialect:
             folder = await self._read(_unconditional(request, "HEAD"), bucket, key + b"/" + index)
             if folder.status == 200:
                 return _redirected(request, Redirect(status=302), key + b"/")
-            page = folder if folder.status >= 500 else page  # it is not known to be missing
+            page = folder if folder.status >= 500 else page  # report the server error, because the folder may exist
         if redirect := _by_rule(request, website, key, page.status):
             return redirect
         if website.error is not None and page.status in (403, 404):
             own = await self._read(_unconditional(request, request.method), bucket, website.error.encode())
-            if own.status == 200:  # its validators and its lifetime are not those of the missing page
+            if own.status == 200:  # drop the error document's ETag, dates and caching headers
                 headers = tuple(header for header in own.headers if header[0] not in _VALIDATORS)
                 return replace(own, status=page.status, headers=headers, error_code=page.error_code)
         return _error_page(page, request.request_id, request.method)
 
     async def _read(self, request: Request, bucket: str, key: bytes) -> Response:
-        """S3's response to the request for this key. The password of a proxy in front is not meant for S3."""
+        """Read a key anonymously through the S3 API. The Authorization header is dropped, because it may be the
+        password of a proxy."""
         headers = {name: value for name, value in request.headers.items() if name not in ("host", "authorization")}
         path = f"/{quote(bucket, safe='')}/{quote(key)}".encode()
         return await self._s3.respond(replace(request, path=path, query=b"", headers=headers), shows_missing=True)
@@ -116,7 +119,10 @@ def _unconditional(request: Request, method: str) -> Request:
 
 
 def _by_rule(request: Request, website: Website, key: bytes, error: int | None) -> Response | None:
-    """The redirect of the first rule for this key and the status of reading it, which is None before the read."""
+    """Return the redirect of the first routing rule that matches the key and `error`, or None.
+
+    `error` is the HTTP status of reading the key, or None before the key is read.
+    """
     for rule in website.rules:
         prefix, to = (rule.prefix or "").encode(), rule.redirect
         if rule.error == error and key.startswith(prefix):
@@ -127,16 +133,18 @@ def _by_rule(request: Request, website: Website, key: bytes, error: int | None) 
 
 
 def _redirected(request: Request, to: Redirect, key: bytes) -> Response:
-    """A redirect to a key. A key of the rule may have a query or a fragment, as single-page applications use.
+    """Return a redirect response to a key. A key from the rule may include a query or a fragment, as single-page
+    applications use.
 
-    The location is only a path if it can be, because a CDN in front may have another host name than this request.
+    The Location has no host unless the rule needs one, because a CDN in front may use another host name than this
+    request.
     """
     path = quote(key, _IN_URL)
     if (written := to.key or to.prefix) is not None:
         path = quote(written, _IN_URL + "?#%") + quote(key[len(written.encode()) :], _IN_URL)
     if request.query and "?" not in path and "#" not in path:
         path += "?" + quote(request.query, _IN_URL + "?%")
-    if not (to.protocol or to.host):  # a browser would read `//name` as a host
+    if not (to.protocol or to.host):  # a leading `/` of the key is encoded, or browsers would read `//name` as a host
         return _redirect(to.status or 301, f"/%2F{path[1:]}" if path.startswith("/") else f"/{path}")
     origin = f"{to.protocol or scheme_of(request)}://{to.host or request.headers['host']}"
     return _redirect(to.status or 301, f"{origin}/{path}")
@@ -147,7 +155,8 @@ def _redirect(status: int, location: str) -> Response:
 
 
 def _error_page(failed: Response, request_id: str, method: str) -> Response:
-    """The error of S3 as a page. Its message is left out, because it may describe the bucket's rules."""
+    """Convert an S3 error response to an HTML page. The message is left out, because it may reveal the bucket's access
+    rules."""
     title = f"{failed.status} {HTTPStatus(failed.status).phrase}"
     code = dict(failed.headers).get("x-error-code", "")
     body = (

@@ -76,12 +76,13 @@ class Body(msgspec.Struct):
     announced: tuple[str, ...]
     _pieces: list[bytes] = []
     _packets: AsyncIterator[bytes] | None = None
-    _is_complete: bool = False
+    _is_whole: bool = False
+    """True once the entire body has been read and verified."""
 
     @property
     def trailers(self) -> Mapping[str, str]:
         """The trailers by lower-case name; empty before the iteration has ended."""
-        return MappingProxyType(self._decoder.trailers if self._is_complete else {})
+        return MappingProxyType(self._decoder.trailers if self._is_whole else {})
 
     def skip_hash(self) -> None:
         """Turn off SHA-256 verification of this body. The caller must hash it, and compare the result with `sha256`
@@ -100,14 +101,14 @@ class Body(msgspec.Struct):
         XAmzContentSHA256Mismatch) for an invalid body. Errors of the underlying connection propagate.
         """
         while not self._pieces:
-            if self._is_complete:
+            if self._is_whole:
                 raise StopAsyncIteration
             packets = self._packets = self._packets or aiter(self._source)
             try:
                 packet = await anext(packets)
             except StopAsyncIteration:
                 self._decoder.end()
-                self._is_complete = True
+                self._is_whole = True
             else:
                 self._pieces = self._decoder.feed(packet)
                 self._pieces.reverse()

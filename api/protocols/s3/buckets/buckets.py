@@ -221,4 +221,4 @@ def _configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:
     tags = xml.optional_child(configuration, "Tags")
     constraint = xml.optional_child(configuration, "LocationConstraint")
     region = "" if constraint is None else constraint.text
-    return region, {} if tags is None else parse_tags(tags, most=BUCKET_TAGS_MAX)
+    return region, {} if tags is None else parse_tags(tags, tags_max=BUCKET_TAGS_MAX)

@@ -10,15 +10,15 @@ from api.runtime.http.tags import OBJECT_TAGS_MAX, check_tags
 from cluster.errors import Refused
 
 
-def parse_tagging(document: xml.Node, *, most: int) -> dict[str, str]:
-    """Parse a `Tagging` document with at most `most` tags. Raises Refused (MalformedXML, InvalidTag) if it is
+def parse_tagging(document: xml.Node, *, tags_max: int) -> dict[str, str]:
+    """Parse a `Tagging` document with at most `tags_max` tags. Raises Refused (MalformedXML, InvalidTag) if it is
     invalid."""
     xml.check_children(document, "TagSet")
-    return parse_tags(xml.required_child(document, "TagSet"), most=most)
+    return parse_tags(xml.required_child(document, "TagSet"), tags_max=tags_max)
 
 
-def parse_tags(tag_set: xml.Node, *, most: int) -> dict[str, str]:
-    """Parse an element with at most `most` `Tag` children. Raises Refused (MalformedXML, InvalidTag) if it is
+def parse_tags(tag_set: xml.Node, *, tags_max: int) -> dict[str, str]:
+    """Parse an element with at most `tags_max` `Tag` children. Raises Refused (MalformedXML, InvalidTag) if it is
     invalid."""
     xml.check_children(tag_set, "Tag")
     tags: dict[str, str] = {}
@@ -28,7 +28,7 @@ def parse_tags(tag_set: xml.Node, *, most: int) -> dict[str, str]:
         if key in tags:
             raise Refused("InvalidTag", f"Cannot provide multiple Tags with the same key: {key[:80]!r}")
         tags[key] = value
-    return check_tags(tags, most)
+    return check_tags(tags, tags_max)
 
 
 def parse_tagging_header(value: str) -> dict[str, str]:

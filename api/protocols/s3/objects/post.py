@@ -214,7 +214,7 @@ def _effective(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[st
 def _tags(fields: Mapping[str, str]) -> dict[str, str]:
     """Parse the form's `tagging` field. Raises Refused (MalformedXML, InvalidTag) if it is invalid."""
     tags = fields.get("tagging")
-    return {} if tags is None else parse_tagging(xml.parse(tags.encode(), "Tagging"), most=OBJECT_TAGS_MAX)
+    return {} if tags is None else parse_tagging(xml.parse(tags.encode(), "Tagging"), tags_max=OBJECT_TAGS_MAX)
 
 
 def _signature(claim: PostClaim) -> Signature:

@@ -39,7 +39,7 @@ class TaggingHandlers:
         """Handle PutObjectTagging. The handler authorizes the request itself, because policies may depend on the
         tags."""
         document = await read_document(request, "Tagging", most=TAGGING_BYTES_MAX)
-        tags = parse_tagging(document, most=OBJECT_TAGS_MAX)
+        tags = parse_tagging(document, tags_max=OBJECT_TAGS_MAX)
         context = request.context.with_facts(tag_facts(tags))
         action = "s3:PutObjectVersionTagging" if "versionId" in request.query else "s3:PutObjectTagging"
         version = requested_version(request.query)

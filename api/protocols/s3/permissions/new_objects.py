@@ -1,10 +1,11 @@
-"""Authorizes what a request gives to a new object besides its data: tags, an access control list and a lock.
+"""Authorizes the tags, access control list and object lock that a request sets on a new object.
 
-The permission for PutObject covers a private ACL, which the object would have anyway, but no other ACL, tags or lock
-(S3: 'Required permissions for Amazon S3 API operations'). With `like_minio` it covers tags too.
+The permission for PutObject covers a private ACL, which is the default anyway. Any other ACL, tags and a lock need
+additional permissions (S3: 'Required permissions for Amazon S3 API operations'). With `like_minio`, PutObject also
+covers tags.
 
-While the bucket's owner owns all objects (BucketOwnerEnforced), ACLs have no effect. An ACL that grants nothing to
-others is then accepted, because many clients always send one. Any other ACL is refused, except with `like_minio`.
+If the bucket's owner owns all objects (BucketOwnerEnforced), ACLs have no effect. An ACL that grants nothing to others
+is then accepted, because many clients always send one. Any other ACL is refused, except with `like_minio`.
 """
 
 import time
@@ -27,12 +28,12 @@ from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 
 _OF_MINIO = "REDUCED_REDUNDANCY"
-"""The storage class that each MinIO has besides STANDARD."""
+"""The storage class that every MinIO server supports in addition to STANDARD."""
 
 
 @dataclass(frozen=True, slots=True)
 class NewObjects:
-    """Builds the `NewObject` of a request, if the caller may give it those tags, that ACL and that lock."""
+    """Authorizes the tags, ACL and object lock of a write, and builds its `NewObject`."""
 
     acls: Acls
     like_minio: bool = False
@@ -46,9 +47,11 @@ class NewObjects:
         context: Context,
         encryption: Choice | None,
     ) -> NewObject[D]:
-        """Authorize the tags in `description`, and the ACL and lock in `headers`, for `target` (bucket, key).
+        """Authorize the tags in `description` and the ACL and lock in `headers`, and return the `NewObject` for
+        `target` (bucket, key).
 
-        Raises Refused (AccessDenied, and as `_acl` and `_lock`), Unavailable.
+        Raises Refused (AccessDenied, and the errors of `_acl` and `_lock`), and Unavailable if the rules cannot be
+        read.
         """
         if description.tags and not self.like_minio:
             await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
@@ -62,12 +65,16 @@ class NewObjects:
     async def _lock(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
     ) -> Lock | None:
-        """The lock that a request asks for. Raises Refused (InvalidArgument, NoObjectLock, AccessDenied)."""
-        now = time.time() if call.original is None else 0  # a copy also keeps a retention that has ended
+        """Parse and authorize the object lock in the headers, and return it or None.
+
+        Raises Refused: InvalidArgument for invalid headers, NoObjectLock if the bucket has no object lock,
+        AccessDenied.
+        """
+        now = time.time() if call.original is None else 0  # an imported version also keeps an expired retention
         lock, access = parse_lock_headers(headers, now), self.acls.access
         if lock is None:
             return None
-        if lock == Lock(hold=False):  # some clients send this with every write, and it needs no right
+        if lock == Lock(hold=False):  # some clients send "legal hold off" with every write; it needs no permission
             return lock if await access.buckets.has_lock(target[0], call) else None
         if lock.retention is not None:
             await access.authorizer.require("s3:PutObjectRetention", *target, call, context, new=True)
@@ -79,12 +86,14 @@ class NewObjects:
     async def _acl(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
     ) -> Acl | None:
-        """The ACL that a request gives to the new object `target`, or None if the ACL has no effect.
+        """Parse and authorize the ACL for the new object `target`. Return None if there is none, or if ACLs are
+        disabled.
 
         Records the object's owner in `call`.
 
-        Raises Refused (AccessControlListNotSupported; AccessDenied if the caller may not set an ACL, or the bucket
-        refuses public ones; those of `Acls.resolve` and `acl_in_headers`), Unavailable.
+        Raises Refused: AccessControlListNotSupported; AccessDenied if the caller may not set an ACL or the bucket
+        blocks public ACLs; and the errors of `Acls.resolve` and `acl_in_headers`. Raises Unavailable if the bucket's
+        ownership changes meanwhile or cannot be read.
         """
         requested = acl_in_headers(headers)
         if requested is None:

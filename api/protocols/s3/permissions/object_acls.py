@@ -20,13 +20,13 @@ from api.runtime.http.messages import Response
 
 @dataclass(frozen=True, slots=True)
 class ObjectAclHandlers:
-    """Handlers for the access control list of a version."""
+    """Handlers for the access control list of an object version."""
 
     objects: Objects
     acls: Acls
 
     async def get(self, request: S3Request) -> Response:
-        """GetObjectAcl: the grants that are in effect."""
+        """Handle GetObjectAcl: return the grants that are in effect."""
         found = await find_version(self.objects, request)
         rules = await self.acls.access.rules(request.bucket, request.call)
         owner, acl = rules.owner, found.version.acl
@@ -39,7 +39,8 @@ class ObjectAclHandlers:
         return xml_response(write_acl(owner, shown, request.call.principal), *version_headers(version_id))
 
     async def put(self, request: S3Request) -> Response:
-        """PutObjectAcl. A bucket with ACLs disabled refuses any ACL but the owner's, even for a missing object."""
+        """Handle PutObjectAcl. A bucket with ACLs disabled accepts only an ACL for its owner, and checks this even if
+        the object is missing."""
         body = await read_body(request, most=ACL_BYTES_MAX)
         access, call = self.acls.access, request.call
         rules = await access.rules(request.bucket, call)
@@ -51,7 +52,7 @@ class ObjectAclHandlers:
         owner = rules.owner if enforced else access.authorizer.owner_of(found.version, found.bucket)
         acl = await self.acls.resolve(requested_acl(request, body, owner), owner, rules.owner, call)
         await access.authorizer.check(request.bucket, call, partial(accept_acl, acl=acl))
-        if enforced:  # the ACL has no effect
+        if enforced:  # ACLs are disabled, so nothing is stored
             return empty_response(*version_headers(shown_version(found.bucket, found.version)))
         version = requested_version(request.query)
         with s3_refusals(request.key):

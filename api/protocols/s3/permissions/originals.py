@@ -1,7 +1,9 @@
-"""Authorizes the headers of `api.protocols.s3.formats.originals`.
+"""Authorizes the import headers of `api.protocols.s3.formats.originals`, which preserve version ids and dates, or
+suppress notifications.
 
-Whoever sets ids and dates can forge a bucket's history, and whoever silences notifications can hide a change. So both
-need a right that `s3:*` does not grant, and a signature that the holder of a presigned URL cannot make.
+A caller who sets ids and dates can forge a bucket's history, and a caller who suppresses notifications can hide a
+change. So both need a permission that `s3:*` does not grant, and a header signature, which the user of a presigned URL
+cannot create.
 """
 
 from dataclasses import dataclass
@@ -33,17 +35,23 @@ _CHANGING = (
 
 @dataclass(frozen=True, slots=True)
 class Originals:
-    """Handles these headers before the handler of an operation runs."""
+    """Validates and authorizes the import headers (`ORIGINAL`, `QUIET`) before an operation's handler runs."""
 
     meta: AccessMetadata
     authorizer: Authorizer
 
     async def admit(self, request: S3Request) -> None:
-        """Note `ORIGINAL` and `QUIET` in the call. Raises Refused (InvalidArgument, AccessDenied, LevelTooLow)."""
+        """Authorize the `ORIGINAL` and `QUIET` headers, and record their values in the request's `Call`.
+
+        Raises Refused: InvalidArgument for an invalid use, AccessDenied, LevelTooLow.
+        """
         headers, call, operation = request.headers, request.call, request.operation.name
         if (text := headers.get(ORIGINAL)) is not None:
             if operation not in _CREATING or "versionId" in request.query or FORCE_DELETE in headers:
-                message = f"{ORIGINAL} is for a PUT, the creation and completion of an upload, and a new delete marker"
+                message = (
+                    f"The header {ORIGINAL} is allowed only in PutObject, CreateMultipartUpload, "
+                    "CompleteMultipartUpload and a DeleteObject that creates a delete marker"
+                )
                 raise invalid_argument(ORIGINAL, text, message)
             call.original = parse_original(text)
         call.is_quiet = operation in _CHANGING and parse_flag(headers, QUIET)
@@ -53,7 +61,8 @@ class Originals:
             await self.authorizer.require(IMPORT_VERSIONS, request.bucket, "", call, request.context)
 
     async def answer(self, request: S3Request) -> str:
-        """The value of `KEEPS_ORIGINALS` for the caller and the bucket of a request."""
+        """Return the value of the `KEEPS_ORIGINALS` response header, which states whether the caller may import
+        versions into the bucket."""
         with suppress_refused("LevelTooLow"):
             await self.meta.require_level(ORIGINALS_LEVEL, "This")
             name = ObjectName(request.bucket, "")
@@ -62,8 +71,10 @@ class Originals:
         return "level"
 
     async def id_at(self, bucket: str, key: str, revision: str, call: Call) -> str:
-        """The id of the version with a revision, for which the request is then authorized. If there is no such version,
-        the result is an id that Trilith never makes."""
+        """Return the version id of the object version with this revision. The request is then authorized for that id.
+
+        If there is no such version, return an id that Trilith never generates.
+        """
         query = GetObject(bucket, key, with_holders=False, which=Which(revision_in(revision)))
         try:
             return id_of((await self.meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).version)

@@ -1,7 +1,7 @@
-"""Authorizes the requests by which another cluster writes replicas.
+"""Authorizes the requests with which another cluster replicates objects into this cluster.
 
-A replica is not replicated further, and its origin decides which later replicas are refused. So such a request needs a
-right of its own, besides the permissions of the same request without an origin.
+A replicated version is not replicated again, and its origin determines which later replicated writes are refused. So
+such a request needs a dedicated permission, in addition to the permissions of the same request without an origin.
 """
 
 from api.core.access.authorizer import Authorizer
@@ -10,17 +10,25 @@ from api.protocols.s3.protocol.errors import invalid_argument
 from api.protocols.s3.protocol.request import S3Request
 
 _CHANGES = ("PutObjectTagging", "PutObjectRetention", "PutObjectLegalHold")
-"""In these requests the origin has the revision of the version at the sender, so that the change is not sent back."""
+"""The operations that replicate a change to an existing version. Their origin has the version's revision at the sender,
+so that the change is not replicated back."""
 
 
 async def admit_replica(authorizer: Authorizer, request: S3Request) -> None:
-    """Note the origin of a request with the header `REPLICA` in its call. Raises Refused (InvalidArgument,
-    AccessDenied)."""
+    """Authorize a request that has the `REPLICA` header, and record its origin in the request's `Call`.
+
+    Raises Refused: InvalidArgument if the header is invalid or not allowed in this operation, AccessDenied.
+    """
     text, operation = request.headers[REPLICA], request.operation
     origin = maybe_origin(text)
     is_change = operation.name in _CHANGES
     if origin is None or not operation.acts_on(REPLICA) or ("versionId" in request.query and not is_change):
-        raise invalid_argument(REPLICA, text, f"{REPLICA} must be the origin of a version that the request creates")
+        raise invalid_argument(
+            REPLICA,
+            text,
+            f"The header {REPLICA} must have a valid origin, and is allowed only in a request that replicates a "
+            "version",
+        )
     action = "s3:ReplicateDelete" if operation.name == "DeleteObject" else "s3:ReplicateObject"
     await authorizer.require(action, request.bucket, request.key, request.call, request.context, new=True)
     request.call.replica = origin

@@ -1,4 +1,5 @@
-"""Requires a signature for headers that S3 does not define. Anybody could add these to a presigned URL."""
+"""Requires a signature for headers that S3 does not define, because anybody could add such headers to a presigned
+URL."""
 
 from api.protocols.s3.auth.claims import ClaimV4
 from api.protocols.s3.auth.signature import parse
@@ -7,11 +8,15 @@ from cluster.errors import Refused
 
 
 def require_signed(request: S3Request, *headers: str) -> None:
-    """Raises Refused (AccessDenied) unless the owner of the key has chosen these headers."""
+    """Check that a Signature Version 4 in the Authorization header covers these headers. Raises Refused (AccessDenied)
+    otherwise."""
     if isinstance(request.payload, EnclosedPayload):
         return
     claim = parse(request.request, v2=True) if "authorization" in request.headers else None
     for header in headers:
         if not isinstance(claim, ClaimV4) or header not in claim.signed_headers:
-            request.call.notes.refuse(f"{header} is not signed")
-            raise Refused("AccessDenied", f"{header} must be signed in the header Authorization, with Version 4.")
+            request.call.notes.refuse(f"the header {header} is not signed")
+            raise Refused(
+                "AccessDenied",
+                f"The header {header} must be signed with Signature Version 4 in the Authorization header.",
+            )

@@ -1,1 +1,1 @@
-"""What all S3 requests share: operation table, errors, XML, checksums."""
+"""The parts that all S3 requests share: the table of operations, errors, XML and checksums."""

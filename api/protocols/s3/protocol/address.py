@@ -1,10 +1,10 @@
-"""Parses the bucket and key of a request: path style or virtual-host style. Pure.
+"""Extracts the bucket and key from a path-style or virtual-hosted-style request. Does no I/O.
 
-By default SDKs put the bucket in front of the endpoint's host. So the host name gives the bucket wherever that is
-unambiguous: below the configured domains, in front of `localhost` or an IPv4 address, and in Amazon's own names, which
-reach this server if DNS points them here. Any other host is path style, such as the name of a proxy. Source: S3,
-'Virtual hosting of general purpose buckets'. The key is the rest of the raw path, percent-decoded once and never
-normalised.
+By default, SDKs prefix the endpoint's host name with the bucket. So the bucket is taken from the host name wherever
+that is unambiguous: below the configured domains, before `localhost` or an IPv4 address, and in Amazon's own host
+names, which reach this server if DNS points them here. Any other host, such as the name of a proxy, is path style.
+Source: S3, 'Virtual hosting of general purpose buckets'. The key is the rest of the raw path. It is percent-decoded
+once and never normalised.
 """
 
 import re
@@ -16,14 +16,16 @@ import msgspec
 from api.runtime.http.messages import Request
 
 LOCAL_DOMAINS = ("s3.localhost", "localhost")
-"""Domains of every server: all names below `localhost` resolve to this machine (RFC 6761 6.3)."""
+"""The domains for virtual-hosted-style requests that need no configuration. All names below `localhost` resolve to the
+local machine (RFC 6761 6.3)."""
 
 _AMAZON = (".amazonaws.com", ".amazonaws.com.cn")
 _ADDRESS = re.compile(r"\d{1,3}(?:\.\d{1,3}){3}")
 
 
 class Address(msgspec.Struct, frozen=True):
-    """Bucket and key as bytes; None where the request has none. `virtual`: the host names the bucket."""
+    """The bucket and key of a request as bytes, each None if absent. `virtual` is True if the bucket came from the Host
+    header."""
 
     bucket: bytes | None
     key: bytes | None
@@ -31,13 +33,14 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class PathStyleHost(str):
-    """The value of a Host header that names no bucket, whatever its form. The signature still covers its text."""
+    """A Host header value that is always treated as path style, even if it looks like `BUCKET.DOMAIN`. The signature
+    still covers its text."""
 
     __slots__ = ()
 
 
 def resolve(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
-    """The address from the value of a Host header and a raw path."""
+    """Return the bucket and key that a Host header and a raw path refer to."""
     bucket = bucket_of_host(host, domains)
     if bucket is not None:
         key = unquote_to_bytes(path[1:])
@@ -52,7 +55,8 @@ def resolve(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
 
 @lru_cache(maxsize=16, typed=True)
 def bucket_of_host(host: str, domains: tuple[str, ...]) -> str | None:
-    """The bucket in a Host header, None for path style. `domains` are the configured ones."""
+    """Return the bucket in a Host header, or None for a path-style request. `domains` are the configured base
+    domains."""
     name = host_name(host)
     known = (*domains, *LOCAL_DOMAINS)
     if name in known or isinstance(host, PathStyleHost):
@@ -67,27 +71,30 @@ def bucket_of_host(host: str, domains: tuple[str, ...]) -> str | None:
 
 
 def _before_amazon(labels: list[str]) -> str | None:
-    """The bucket in one of Amazon's names: the labels before the last `s3` or `s3-...`, None if there are none."""
+    """Return the bucket in an amazonaws.com host name: the labels before the last `s3` or `s3-...` label, or None if
+    there are none."""
     last = next((at for at in range(len(labels) - 1, -1, -1) if (labels[at] + "-").startswith("s3-")), 0)
     return ".".join(labels[:last]) or None
 
 
 def host_name(host: str) -> str:
-    """The host of a Host header in lower case, without port (even an empty one) and trailing dot."""
+    """Return the host name of a Host header in lower case, without its port (even an empty one) and trailing dot."""
     name, colon, port = host.rpartition(":")
     return (name if colon and (port.isdigit() or not port) else host).lower().removesuffix(".")
 
 
 def object_url(request: Request, domains: tuple[str, ...], bucket: str, key: str) -> str:
-    """The URL of an object, in the style of the request. Slashes of the key are encoded too, as in S3's responses to
-    uploads."""
+    """Return the URL of an object in the same addressing style as the request. Slashes in the key are encoded too, as
+    in S3's upload responses."""
     host = request.headers.get("host", "")
     folder = "" if bucket_of_host(host, domains) is not None else f"/{quote(bucket)}"
     return f"{scheme_of(request)}://{host}{folder}/{quote(key, safe='')}"
 
 
 def scheme_of(request: Request) -> str:
-    """The scheme for URLs in a response. It comes from X-Forwarded-Proto, which a TLS proxy sets. Any client can set
-    that header, and only gets a wrong URL."""
+    """Return the scheme for URLs in a response, preferring the X-Forwarded-Proto header that a TLS proxy sets.
+
+    Trusting the header is harmless: a client that forges it only gets a wrong URL.
+    """
     forwarded = request.headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
     return forwarded if forwarded in ("http", "https") else request.scheme

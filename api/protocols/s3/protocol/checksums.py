@@ -1,8 +1,10 @@
-"""Checksums as S3 clients write and read them: `x-amz-checksum-*` in headers and trailers, elements in XML. Pure.
+"""Parses and writes S3 checksums: `x-amz-checksum-*` in headers and trailers, and checksum elements in XML. Does no
+I/O.
 
-A request names at most one algorithm: by a header with the value, or by `x-amz-trailer` with the value after the body;
-`x-amz-sdk-checksum-algorithm` only repeats its name. Responses show the first checksum of an object; a COMPOSITE one
-ends in its number of parts. Source: S3, 'Checking object integrity'; messages as S3 writes them.
+A request specifies at most one algorithm, either with a header that has the value, or with `x-amz-trailer` and a value
+after the body. `x-amz-sdk-checksum-algorithm` only repeats the algorithm's name. Responses return the first checksum of
+an object. A COMPOSITE checksum ends in the number of parts. Source: S3, 'Checking object integrity'. The error messages
+are copied from S3.
 """
 
 import base64
@@ -17,13 +19,13 @@ from cluster.errors import Refused
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
 
 ALGORITHMS: tuple[ChecksumAlgorithm, ...] = tuple(sorted(name for name, known in DIGESTS.items() if known.types))
-"""In the order in which S3 lists them."""
+"""The checksum algorithms of the S3 API, in the order in which S3 lists them."""
 
 HEADERS: dict[ChecksumAlgorithm, str] = {algorithm: f"x-amz-checksum-{algorithm.lower()}" for algorithm in ALGORITHMS}
 ELEMENTS: dict[ChecksumAlgorithm, str] = {algorithm: f"Checksum{algorithm}" for algorithm in ALGORITHMS}
 
 DEFAULT: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME",)
-"""What an object gets when the client requests none."""
+"""The checksum algorithm for a new object if the client requests none."""
 
 _BY_HEADER = {header: algorithm for algorithm, header in HEADERS.items()}
 _PREFIX = "x-amz-checksum-"
@@ -34,10 +36,11 @@ _SDK = "x-amz-sdk-checksum-algorithm"
 def expected_digests(
     headers: Mapping[str, str], payload: Payload | None, default: tuple[ChecksumAlgorithm, ...]
 ) -> ExpectedDigests:
-    """The digests that a body must have, and the algorithm to store: `default` if the request names none.
+    """Return the digests that the body must match, and the checksum algorithm to store (`default` if the request
+    specifies none).
 
     `payload` is None for a form, whose body has neither a signed hash nor a trailer. Raises Refused (InvalidDigest,
-    InvalidRequest, BadDigest).
+    InvalidRequest, BadDigest) if the headers are invalid or contradict each other.
     """
     stated = stated_checksum(headers)
     trailing = None if payload is None else _announced(payload)
@@ -59,13 +62,14 @@ def expected_digests(
 
 
 def is_checked(headers: Mapping[str, str], payload: Payload) -> bool:
-    """Whether the request states a digest of its body, besides the one in its signature."""
+    """Return whether the request has a Content-MD5 or a checksum header or trailer. The hash in the signature does not
+    count."""
     stated = any(name in headers for name in ("content-md5", *_BY_HEADER))
     return stated or _announced(payload) is not None
 
 
 def content_md5(headers: Mapping[str, str]) -> bytes | None:
-    """The MD5 that a body must have. Raises Refused (InvalidDigest)."""
+    """Parse the Content-MD5 header, or return None if it is absent. Raises Refused (InvalidDigest) if it is invalid."""
     text = headers.get("content-md5")
     if text is None:
         return None
@@ -76,12 +80,16 @@ def content_md5(headers: Mapping[str, str]) -> bytes | None:
 
 
 def is_value_header(name: str) -> bool:
-    """Whether the value of a header (by its lower-case name) is a checksum."""
+    """Return whether the header with this lower-case name carries a checksum value, as opposed to an option such as
+    x-amz-checksum-mode."""
     return name.startswith(_PREFIX) and name not in _NO_VALUES
 
 
 def stated_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, bytes] | None:
-    """The one checksum in the headers. Raises Refused (InvalidRequest)."""
+    """Return the algorithm and value of the request's checksum header, or None.
+
+    Raises Refused (InvalidRequest) if the header is invalid or there is more than one.
+    """
     found: tuple[ChecksumAlgorithm, bytes] | None = None
     if _PREFIX not in " ".join(headers):
         return None
@@ -98,7 +106,7 @@ def stated_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, byte
 
 
 def decode(algorithm: ChecksumAlgorithm, text: str, where: str = "header") -> bytes:
-    """The bytes of a checksum. Raises Refused (InvalidRequest)."""
+    """Decode a base64 checksum. Raises Refused (InvalidRequest) if it is not valid for the algorithm."""
     value = _base64(text, DIGESTS[algorithm].size)
     if value is None:
         raise Refused("InvalidRequest", f"Value for {HEADERS[algorithm]} {where} is invalid.")
@@ -108,9 +116,11 @@ def decode(algorithm: ChecksumAlgorithm, text: str, where: str = "header") -> by
 def stated_for_upload(
     headers: Mapping[str, str], parts: int
 ) -> tuple[tuple[ChecksumAlgorithm, bytes] | None, ChecksumType | None]:
-    """The checksum and the type that a request states for an object of `parts` parts; None for what it does not state.
+    """Return the checksum and the checksum type in the headers of a CompleteMultipartUpload with `parts` parts. Each is
+    None if absent.
 
-    A value that ends in `-N` is COMPOSITE, and N must be the number of parts. Raises Refused (InvalidRequest).
+    A value that ends in `-N` is COMPOSITE, and N must be the number of parts. Raises Refused (InvalidRequest) for
+    invalid headers.
     """
     kind = _type(headers.get("x-amz-checksum-type"))
     found: tuple[ChecksumAlgorithm, bytes] | None = None
@@ -139,7 +149,7 @@ def _type(text: str | None) -> ChecksumType | None:
 
 
 def parse_algorithm(text: str) -> ChecksumAlgorithm:
-    """An algorithm by its name in any case. Raises Refused (InvalidRequest)."""
+    """Parse the name of a checksum algorithm, ignoring case. Raises Refused (InvalidRequest) if it is not supported."""
     for algorithm in ALGORITHMS:
         if text.upper() == algorithm:
             return algorithm
@@ -154,12 +164,13 @@ def parse_algorithm(text: str) -> ChecksumAlgorithm:
 
 
 def primary_checksum(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> tuple[ChecksumAlgorithm, Checksum] | None:
-    """The checksum that S3 shows of an object or a part: the first whose algorithm S3 knows, unless it is sealed."""
+    """Return the checksum that the S3 API reports for an object or part: the first that has an S3 algorithm and is not
+    encrypted. Return None if there is none."""
     return next(((name, one) for name, one in checksums.items() if name in HEADERS and one.value), None)
 
 
 def encode(checksum: Checksum, parts: int | None = None) -> str:
-    """A checksum as text; a COMPOSITE one ends in the number of parts."""
+    """Format a checksum as base64. A COMPOSITE checksum gets the suffix `-N` with the number of parts."""
     text = base64.b64encode(checksum.value).decode()
     return f"{text}-{parts}" if checksum.type == "COMPOSITE" and parts is not None else text
 
@@ -167,7 +178,7 @@ def encode(checksum: Checksum, parts: int | None = None) -> str:
 def headers_of(
     checksums: Mapping[ChecksumAlgorithm, Checksum], parts: int | None = None, *, with_type: bool = True
 ) -> list[tuple[str, str]]:
-    """The headers that show the checksum of an object, or of a part (which has no type)."""
+    """Return the response headers for the checksum of an object, or of a part (`with_type=False`)."""
     found = primary_checksum(checksums)
     if found is None:
         return []
@@ -179,7 +190,7 @@ def headers_of(
 def elements_of(
     checksums: Mapping[ChecksumAlgorithm, Checksum], parts: int | None = None, *, with_type: bool = True
 ) -> str:
-    """The XML elements that show the checksum of an object, or of a part (which has no type)."""
+    """Return the XML elements for the checksum of an object, or of a part (`with_type=False`)."""
     found = primary_checksum(checksums)
     if found is None:
         return ""
@@ -207,10 +218,12 @@ def _announced(payload: Payload) -> ChecksumAlgorithm | None:
 
 
 def _trailer(payload: Payload, algorithm: ChecksumAlgorithm) -> ExpectedDigests:
-    """The checksum in the trailer, which is available once the whole body was read."""
+    """Return the expected checksum from the body's trailer. Call this only after the entire body has been read."""
     text = payload.trailers().get(HEADERS[algorithm])
     if text is None:
-        raise Refused("MalformedTrailerError", f"x-amz-trailer announced {HEADERS[algorithm]}, but the body has none")
+        raise Refused(
+            "MalformedTrailerError", f"x-amz-trailer announced {HEADERS[algorithm]}, but the body has no such trailer"
+        )
     return ExpectedDigests({algorithm: decode(algorithm, text, "trailing header")}, (algorithm,))
 
 
@@ -228,7 +241,7 @@ def _check_sdk(headers: Mapping[str, str], algorithm: ChecksumAlgorithm | None) 
 
 
 def multiple_checksums() -> Refused:
-    """The error for a request with more than one checksum."""
+    """Return the error for a request with more than one checksum."""
     return Refused(
         "InvalidRequest", "Expecting a single x-amz-checksum- header. Multiple checksum Types are not allowed."
     )

@@ -1,4 +1,4 @@
-"""Reads the body of a request whole, usually an XML document, and checks its size and the digests that it states."""
+"""Reads an entire request body into memory, usually an XML document, and checks its size and its digests."""
 
 from api.protocols.s3.protocol import xml
 from api.protocols.s3.protocol.checksums import expected_digests, is_checked
@@ -11,19 +11,23 @@ from cluster.errors import Refused
 from cluster.limits import KIB
 
 DOCUMENT_BYTES_MAX = 256 * KIB
-"""The default; 50 tags written in character references have 192 KiB."""
+"""The default size limit for an XML request body. 50 tags take 192 KiB if they are written as character references."""
 
 _ROOTS_OF_SDKS = {
     "CompleteMultipartUpload": ("CompletedMultipartUpload", "MultipartUpload"),
     "LegalHold": ("ObjectLockLegalHold",),
 }
-"""Other names of root elements, which released SDKs of AWS send to Amazon S3."""
+"""Alternative names of root elements, which released AWS SDKs send to Amazon S3."""
 
 
 async def read_document(
     exchange: S3Request, root: str, *, checked: bool = False, of_object: bool = False, most: int = DOCUMENT_BYTES_MAX
 ) -> xml.Node:
-    """The XML document in the body. Raises as `read_body`, and Refused (MissingRequestBodyError, MalformedXML)."""
+    """Read and parse the XML document in the request body.
+
+    Raises Refused (MissingRequestBodyError, MalformedXML) if the body is empty or invalid, and the errors of
+    `read_body`.
+    """
     body = await read_body(exchange, checked=checked, of_object=of_object, most=most)
     if not body:
         raise Refused("MissingRequestBodyError", "Request Body is empty")
@@ -31,7 +35,8 @@ async def read_document(
 
 
 def parse_document(exchange: S3Request, body: bytes, root: str) -> xml.Node:
-    """The XML document of a request. Raises Refused (MalformedXML)."""
+    """Parse a request body as an XML document with the root element `root`. Raises Refused (MalformedXML) if it is
+    invalid."""
     others = _ROOTS_OF_SDKS.get(root, ())
     return parse_as_minio(body, root, others) if exchange.like_minio else xml.parse(body, root, *others)
 
@@ -39,11 +44,13 @@ def parse_document(exchange: S3Request, body: bytes, root: str) -> xml.Node:
 async def read_body(
     exchange: S3Request, *, checked: bool = False, of_object: bool = False, most: int = DOCUMENT_BYTES_MAX
 ) -> bytes:
-    """A body of at most `most` bytes. `checked`: the request must state a digest of it, besides the one in its
-    signature. `of_object`: the checksum that the request states is that of an object, not of this body.
+    """Read and verify a request body of at most `most` bytes.
 
-    Raises Refused (InvalidRequest, InvalidDigest, BadDigest, XAmzContentSHA256Mismatch, MaxMessageLengthExceeded),
-    Unavailable (SlowDown).
+    With `checked`, the request must have a checksum of the body in addition to the hash in its signature. With
+    `of_object`, the request's checksum header refers to the object and not to this body.
+
+    Raises Refused (InvalidRequest, InvalidDigest, BadDigest, XAmzContentSHA256Mismatch) for a missing or wrong digest,
+    Refused (MaxMessageLengthExceeded) if the body is too large, and Unavailable (SlowDown) if no memory is free.
     """
     headers, payload = exchange.headers, exchange.payload
     if checked and not is_checked(headers, payload):
@@ -62,7 +69,8 @@ async def read_body(
 async def receive(
     payload: Payload, expected: ExpectedDigests, memory: DocumentMemory, data: bytearray, most: int
 ) -> ContentDigests:
-    """Read a whole body into a buffer of `memory`, and verify it. Raises as `read_body`."""
+    """Read an entire body into `data`, a buffer of `memory`. Verify and return its digests. Raises the same errors as
+    `read_body`."""
     digester = Digester(expected.needed())
     async for piece in payload.body(digested=True):
         memory.append(data, piece)
@@ -79,7 +87,7 @@ async def receive(
 def _too_large(most: int) -> Refused:
     return Refused(
         "MaxMessageLengthExceeded",
-        f"Your request was too large; its body may have {most} bytes",
+        f"Your request was too large; its body must not exceed {most} bytes",
         limit={"body_bytes_max": most},
         detail={"MaxMessageLengthBytes": str(most)},
     )

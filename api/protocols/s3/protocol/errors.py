@@ -1,7 +1,7 @@
-"""Maps errors of the domain to S3's codes and statuses, and writes the XML of error responses.
+"""Maps Trilith's errors to S3's error codes and HTTP statuses, and writes error responses as XML.
 
-Source: S3 API reference, 'Error responses' and 'List of error codes'. The message is that of the domain, because it
-names what was wrong and what is allowed, which S3's fixed messages do not. The exceptions are in MESSAGES.
+Source: S3 API reference, 'Error responses' and 'List of error codes'. Responses use Trilith's own message, because it
+states what was wrong and what is allowed, which S3's fixed messages do not. MESSAGES lists the exceptions.
 """
 
 from api.protocols.s3.protocol import xml
@@ -108,7 +108,7 @@ STATUS: dict[str, int] = {
     "XAmzContentChecksumMismatch": 400,
     "XAmzContentSHA256Mismatch": 400,
 }
-"""HTTP status by S3 code."""
+"""The HTTP status for each S3 error code."""
 
 S3_CODES: dict[str, str] = {
     "AccessChanged": "SlowDown",
@@ -143,7 +143,7 @@ S3_CODES: dict[str, str] = {
     "WrongClusterKey": "ServiceUnavailable",
     "WrongCustomerKey": "AccessDenied",
 }
-"""S3 code by domain code, where they differ."""
+"""The S3 error code for each Trilith error code that differs from it."""
 
 MESSAGES: dict[str, str] = {
     "NoSuchBucket": "The specified bucket does not exist",
@@ -155,10 +155,11 @@ MESSAGES: dict[str, str] = {
     "NoSuchVersion": "The specified version does not exist.",
     "PreconditionFailed": "At least one of the pre-conditions you specified did not hold",
 }
-"""S3's own message by code, for the errors whose message clients compare. Other elements have the details."""
+"""S3's exact message for each error whose message clients compare. The details go into other XML elements."""
 
 LOCKED = "Access Denied because object protected by object lock"
-"""Begins the message that tells a lock from a missing right, as in S3."""
+"""The start of the AccessDenied message for a locked object. As in S3, it distinguishes object lock from a missing
+permission."""
 
 _OF_KIND: dict[Kind, str] = {
     "refused": "InvalidRequest",
@@ -171,7 +172,7 @@ _RETRY_AFTER_S = 1
 
 
 def s3_code(error: TrilithError) -> str:
-    """The code in the response."""
+    """Return the S3 error code for an error."""
     if error.kind == "outcome_unknown":
         return "OutcomeUnknown"
     code = S3_CODES.get(error.code, error.code)
@@ -179,13 +180,14 @@ def s3_code(error: TrilithError) -> str:
 
 
 def logged_code(error: TrilithError) -> str:
-    """The code in logs and metrics. It is that of the response, but tells a lock from a missing right."""
+    """Return the error code for logs and metrics. It equals the response's code, except that ObjectLocked is not
+    reported as AccessDenied."""
     return error.code if error.code == "ObjectLocked" else s3_code(error)
 
 
 def s3_message(error: TrilithError) -> str:
-    """The message in the response."""
-    if error.code == "Unauthorized":  # its own message names the headers of the REST API
+    """Return the message for the S3 response to an error."""
+    if error.code == "Unauthorized":  # the original message mentions headers of the REST API
         return "Access Denied"
     if error.code == "ObjectLocked":
         return f"{LOCKED}: {error.message}"
@@ -195,14 +197,14 @@ def s3_message(error: TrilithError) -> str:
 
 
 def invalid_argument(name: str, value: str, message: str) -> Refused:
-    """S3's error for a header, parameter or field with an invalid value."""
+    """Return S3's InvalidArgument error for a header, parameter or form field with an invalid value."""
     return Refused("InvalidArgument", message, detail={"ArgumentName": name, "ArgumentValue": value[:200]})
 
 
 def error_response(
     error: TrilithError, request_id: str, host_id: str, resource: str, *, head: bool = False
 ) -> Response:
-    """The response for an error; `head`: without a body. `resource` is the raw path of the request."""
+    """Return the S3 response for an error. With `head`, it has no body. `resource` is the raw path of the request."""
     code = s3_code(error)
     status = STATUS[code]
     headers = [("content-type", "application/xml"), ("x-error-code", code)]
@@ -234,7 +236,7 @@ _DETAIL_HEADERS = {
     "last_modified": "last-modified",
     "bucket_region": "x-amz-bucket-region",
 }
-"""Details of an error that are also sent as headers."""
+"""Maps the error details that are sent as response headers to their header names."""
 
 _DETAIL_ELEMENTS = {
     "bucket": "BucketName",
@@ -246,6 +248,7 @@ _DETAIL_ELEMENTS = {
     "proposed_bytes": "ProposedSize",
     "source_condition": "Condition",
 }
-"""Details of an error that are elements of its XML; so are those named like one (`ArgumentName`)."""
+"""Maps error details to their XML elements. A detail with a capitalized name, such as `ArgumentName`, becomes an
+element without an entry here."""
 
 _PREFIXES = {"source_condition": "x-amz-copy-source-"}

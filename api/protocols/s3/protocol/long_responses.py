@@ -1,11 +1,14 @@
-"""Responses to slow operations: they start before the outcome is known, so that clients do not time out.
+"""Responses to slow operations. Such a response starts before the outcome is known, so that the client does not time
+out.
 
-An operation that ends within BEGIN_S has an ordinary response. After that the response starts with 200 and the known
-headers, and its header section stays open: one short header line every few seconds, then the headers of the result,
-such as the version id. After HEAD_S the header section ends without them, and the body starts with the XML declaration
-and white space. The body ends in the result, or in an `Error` document, which clients look for (S3:
-CompleteMultipartUpload, CopyObject). A server that can only send all headers at once starts with the white space. The
-operation runs in its own task, which outlives the handler and is cancelled when the client disconnects.
+An operation that finishes within BEGIN_S gets a regular response. Otherwise the response starts with 200 and the known
+headers, and its header section stays open. A short keep-alive header follows every few seconds, and then the headers of
+the result, such as the version id. After HEAD_S, the header section is closed without the result's headers, and the
+body starts with the XML declaration and whitespace. The body ends with the result or with an `Error` document, which
+clients check for (S3: CompleteMultipartUpload, CopyObject). An HTTP server that cannot send headers incrementally
+starts directly with the whitespace.
+
+The operation runs in its own task, which outlives the handler and is cancelled when the client disconnects.
 """
 
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
@@ -22,14 +25,16 @@ from cluster.containment import contain
 from cluster.errors import OutcomeUnknown, TrilithError
 
 BEGIN_S = 10.0
-"""Errors within this time keep their status. Clients time out after 60 s without data, or later."""
+"""How long to wait for an operation before starting a 200 response. Errors within this time keep their HTTP status.
+Clients time out after 60 s or more without data."""
 
 HEAD_S = 45.0
-"""Some clients limit the time until the last header, whatever arrives: nginx as a proxy and minio-go 60 s, undici
-300 s."""
+"""How long the header section of a slow response may stay open. Some clients limit the total time for the headers even
+while data arrives: 60 s in nginx as a proxy and in minio-go, 300 s in undici."""
 
 KEEPALIVE_S = 5.0
-"""Interval of the header lines or spaces. Python's http.client accepts at most 100 headers."""
+"""The interval between keep-alive headers or spaces. It must not be too short, because Python's http.client accepts at
+most 100 headers."""
 
 _XML = ("content-type", "application/xml")
 _KEEPALIVE: Headers = (("x-in-progress", "1"),)
@@ -38,25 +43,28 @@ type Work = Callable[[], Awaitable[Response]]
 
 
 class LongResponses:
-    """Runs slow operations. `run` must be running."""
+    """Runs slow operations, and keeps their connections alive until they finish. Start `run` before calling
+    `handle`."""
 
     def __init__(self, host_id: str) -> None:
         self._host_id = host_id
         self._nursery: trio.Nursery | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run the operations that `answer` starts, until cancelled."""
+        """Host the tasks of the operations that `handle` starts, until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             task_status.started()
             await trio.sleep_forever()
 
     async def handle(self, exchange: S3Request, work: Work) -> Response:
-        """The response of `work`, or after BEGIN_S one that starts now and ends with the outcome.
+        """Run `work`, and return its response. If it takes longer than BEGIN_S, return a streaming 200 response that
+        ends with its outcome.
 
-        Raises what `work` raises within BEGIN_S. Cancels `work` when cancelled itself, or when the client disconnects.
+        An error that `work` raises within BEGIN_S propagates. `work` is cancelled if this call is cancelled or the
+        client disconnects.
         """
-        assert self._nursery is not None, "run must run"
+        assert self._nursery is not None, "LongResponses.run must be started before handling requests"
         head_until = trio.current_time() + HEAD_S
         running = _Running(work)
         self._nursery.start_soon(running.run)
@@ -88,29 +96,30 @@ class _Running:
         self.scope = trio.CancelScope()
         self.ended = trio.Event()
         self._found: Response | Exception = OutcomeUnknown(
-            "Interrupted", "the server ended before the work was done; it may or may not have been completed"
+            "Interrupted",
+            "the server stopped while it was processing the request; the operation may or may not have been completed",
         )
 
     async def run(self) -> None:
-        """Run the operation and keep its outcome, an exception too."""
+        """Run the operation, and store its response or its exception."""
         try:
             with self.scope:
                 self._found = await self._work()
         except Exception as error:  # noqa: BLE001 - `outcome` raises it: the request fails, not the process
             self._found = error
-        except BaseExceptionGroup as errors:  # it has failed while the process stops
+        except BaseExceptionGroup as errors:  # the operation failed during process shutdown
             contain(errors, "handler_failed", (TrilithError,))
         finally:
             self.ended.set()
 
     async def wait(self, most_s: float) -> bool:
-        """Wait for the end for at most `most_s`; whether there is an outcome."""
+        """Wait up to `most_s` seconds for the operation to finish, and return whether it has."""
         with trio.move_on_after(most_s):
             await self.ended.wait()
         return self.ended.is_set()
 
     def outcome(self) -> Response:
-        """The response of the operation. Raises what it raised."""
+        """Return the operation's response, or raise its exception."""
         if isinstance(self._found, Response):
             return self._found
         raise self._found
@@ -132,7 +141,7 @@ async def _late_headers(running: _Running, until: float) -> AsyncGenerator[Heade
         yield _KEEPALIVE
     try:
         response = running.outcome()
-    except TrilithError:  # the body has the error
+    except TrilithError:  # the error is reported in the response body
         return
     yield tuple(header for header in response.headers if header != _XML)
 

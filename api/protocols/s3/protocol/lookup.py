@@ -1,4 +1,4 @@
-"""Reads and deletes the version that a request names, and gives errors S3's details."""
+"""Reads and deletes the object version that a request specifies, and converts the resulting errors to S3's form."""
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -18,7 +18,8 @@ from metaraft.protocol.queries.objects import ObjectFound
 
 
 def requested_version(query: Mapping[str, str]) -> Which | None:
-    """The version in `versionId`, None for the current one. Raises Refused (InvalidArgument)."""
+    """Return the version that `versionId` selects, or None for the current version. Raises Refused (InvalidArgument)
+    for an invalid id."""
     text = query.get("versionId")
     if text is None:
         return None
@@ -36,9 +37,10 @@ async def find_version(
     length: int | None = None,
     part: int | None = None,
 ) -> ObjectFound:
-    """The version that a request names, or the current one.
+    """Look up the version that the request specifies, or the current version.
 
-    Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument; MethodNotAllowed for a delete marker).
+    Raises Refused: NoSuchBucket, NoSuchKey or NoSuchVersion if it is missing, InvalidArgument for an invalid id,
+    MethodNotAllowed for a delete marker.
     """
     version = requested_version(request.query) if request.query else None
     try:
@@ -59,7 +61,7 @@ async def find_version(
 async def delete_version(
     objects: Objects, request: S3Request, key: str, condition: Condition, version: Which | None, *, bypass: bool
 ) -> Deleted:
-    """Delete a version of a key, or the current one (None)."""
+    """Delete the given version of a key, or the current object if `version` is None."""
     try:
         return await objects.delete(request.bucket, key, condition, request.call, version=version, bypass=bypass)
     except Refused as error:
@@ -70,9 +72,10 @@ async def delete_version(
 
 
 def refused_delete(error: Refused, key: str, version: Which | None) -> Deleted | Refused:
-    """What S3 reports for a delete that was refused.
+    """Convert a refused delete to the result that S3 reports, which may be a success.
 
-    If there is no object, S3 takes a condition on its time or size as fulfilled, but not If-Match (DeleteObject).
+    If the object does not exist, S3's DeleteObject treats a condition on the time or size as satisfied, but not
+    If-Match.
     """
     detail = error.detail or {}
     if "missing" in detail and detail["condition"] != "If-Match":
@@ -81,7 +84,7 @@ def refused_delete(error: Refused, key: str, version: Which | None) -> Deleted |
 
 
 def s3_refusal(error: Refused, key: str) -> Refused:
-    """The error of a read with S3's details, if the version is missing or a delete marker."""
+    """Add S3's details to an error about a missing version or a delete marker. Return other errors unchanged."""
     detail = dict(error.detail or {})
     if error.code in MISSING:
         return Refused(error.code, error.message, detail={**detail, "key": key})
@@ -95,7 +98,7 @@ def s3_refusal(error: Refused, key: str) -> Refused:
 
 @contextmanager
 def s3_refusals(key: str) -> Iterator[None]:
-    """Give the refusals of a change of this key S3's details, as `s3_refusal` does."""
+    """Convert any Refused error in the block with `s3_refusal`, which adds S3's details for this key."""
     try:
         yield
     except Refused as error:
@@ -103,7 +106,8 @@ def s3_refusals(key: str) -> Iterator[None]:
 
 
 def no_such_key(error: Refused, key: str) -> Refused:
-    """The error of a write or a delete. It is NoSuchKey, as in S3, if there is no object for If-Match."""
+    """Convert a failed If-Match on a missing object to NoSuchKey, as S3 does for writes and deletes. Return other
+    errors unchanged."""
     detail = error.detail or {}
     if "missing" not in detail or detail["condition"] != "If-Match":
         return error

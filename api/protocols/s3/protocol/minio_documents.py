@@ -1,6 +1,6 @@
-"""Rewrites an XML document that MinIO accepts as the document of Amazon S3 with the same meaning. Pure.
+"""Normalizes XML documents that MinIO accepts into the equivalent Amazon S3 documents. Does no I/O.
 
-MinIO skips every element that it does not know. Here an unknown element stays, and its handler refuses it, because it
+MinIO skips all unknown elements. This module keeps them, so that the handler refuses them, because an unknown element
 may be a mistyped condition.
 """
 
@@ -20,14 +20,16 @@ _FLAGS = frozenset({"Quiet", "ExpiredObjectDeleteMarker", "BucketKeyEnabled", "E
 _FLAG_VALUES = {"1": "true", "t": "true", "0": "false", "f": "false"}
 
 _OF_LISTINGS = frozenset({"Owner", "StorageClass", "LastModified", "IsLatest"})
-"""Scripts put the entries of a listing into DeleteObjects. These elements of an entry ask for nothing."""
+"""The elements of a listing entry that DeleteObjects ignores. Scripts pass listing entries unchanged to DeleteObjects,
+where these elements have no meaning."""
 
 _EMPTY_IF_MISSING = {"Tagging": "TagSet", "Tag": "Value"}
 
 
 def parse_as_minio(body: bytes, root: str, other_roots: tuple[str, ...]) -> xml.Node:
-    """As `xml.parse`. White space may precede the declaration, and the NUL of a string in C may follow the root."""
-    if b"\0" not in body[:4]:  # UTF-16 has NUL in its characters
+    """Parse an XML document as leniently as MinIO, and normalize it. Whitespace may precede the declaration, and the
+    NUL terminator of a C string may follow the root."""
+    if b"\0" not in body[:4]:  # do not strip UTF-16, whose characters contain NUL bytes
         body = body.lstrip().rstrip(b"\0")
     document = xml.parse(body, root, *other_roots, *_OTHER_ROOTS.get(root, ()), has_namespaces=False)
     _rewrite(document)

@@ -1,4 +1,4 @@
-"""Numbers, entity tags, ranges and queries as MinIO reads them. Pure."""
+"""Normalizes numbers, ETags, ranges and queries that MinIO accepts but S3 does not. Does no I/O."""
 
 import re
 
@@ -10,23 +10,27 @@ _SPAN = re.compile(r"bytes=([0-9]{1,18})-([0-9]{1,18})")
 
 
 def plain_number(text: str) -> str:
-    """A number without a plus and leading zeros. Any other text is unchanged."""
+    """Remove a plus sign and leading zeros from a number. Return any other text unchanged."""
     return str(int(found[1])) if (found := _NUMBER.fullmatch(text)) else text
 
 
 def plain_tag(text: str) -> str:
-    """An entity tag with one pair of quotes, if a client has put quotes around the quoted tag of a response."""
+    """Remove the extra pair of quotes from an ETag that a client has quoted twice."""
     return text[1:-1] if len(text) > 4 and text[:2] == text[-2:] == '""' else text
 
 
 def plain_range(text: str) -> str:
-    """A range that ends before its start has no byte. A reader at the end of an object must not get all of it."""
+    """Replace a range that ends before its start with an unsatisfiable range.
+
+    S3 ignores such a range, so a client that reads at the end of an object would get the entire object.
+    """
     found = _SPAN.fullmatch(text)
     return "bytes=-0" if found and int(found[1]) > int(found[2]) else text
 
 
 def plain_query(query: bytes) -> bytes:
-    """A query without exact repetitions, and without the parameters of an application. Raises as `parse_query`."""
+    """Return the query without exact duplicates and without application-specific parameters. Raises the errors of
+    `parse_query`."""
 
     def is_kept(item: bytes) -> bool:
         return not any(value and is_of_application(name, "GET") for name, value in parse_query(item).items())

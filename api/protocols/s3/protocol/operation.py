@@ -1,4 +1,4 @@
-"""One S3 operation: a row of the table in `api.protocols.s3.protocol.operations`."""
+"""The description of one S3 operation, which is a row of the table in `api.protocols.s3.protocol.operations`."""
 
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -10,13 +10,13 @@ type Support = Literal["full", "none configured", "not implemented"]
 
 @dataclass(frozen=True, slots=True)
 class Operation:
-    """How a request for an operation looks, and how far the operation is supported.
+    """Describes how to recognize the requests of an S3 operation, and to what extent the operation is supported.
 
-    A request must have the parameters in `query`, the headers in `headers`, and parameters with the values in `values`
-    (`list-type=2`). `parameters` are the optional query parameters. `understood` are the headers that the operation
-    acts on besides EVERY_REQUEST, those of `headers` included; a final `*` matches any suffix. `errors` are the codes
-    that S3 documents for it. `none` is the response to a GET of a configuration that is not supported yet: one of
-    `errors`, or the root of an empty document.
+    A request must have the parameters in `query`, the headers in `headers`, and the parameter values in `values` (such
+    as `list-type=2`). `parameters` are the optional query parameters. `understood` are the headers that the operation
+    acts on besides EVERY_REQUEST, including `headers`; a final `*` matches any suffix. `errors` are the error codes
+    that S3 documents for the operation. `none` is the response to a GET of an unsupported configuration: either one of
+    `errors`, or the root element of an empty document.
     """
 
     name: str
@@ -33,13 +33,14 @@ class Operation:
 
     @property
     def weight(self) -> int:
-        """Number of things that a request must have: the operation with the highest weight is chosen."""
+        """The number of parameters and headers that the operation requires. If several operations match a request, the
+        highest number wins."""
         return len(self.query) + len(self.headers) + len(self.values)
 
     def acts_on(self, header: str) -> bool:
-        """Whether `understood` covers a header (by its lower-case name)."""
+        """Return whether the operation acts on the header with this lower-case name."""
         return self.word_for(header) is not None
 
     def word_for(self, header: str) -> str | None:
-        """The entry of `understood` that covers a header, None if there is none."""
+        """Return the pattern in `understood` that matches a header name, or None."""
         return next((word for word in self.understood if fnmatchcase(header, word)), None)

@@ -1,4 +1,4 @@
-"""An authenticated S3 request as handlers get it: operation, caller, and the body without its framing."""
+"""The types for an authenticated S3 request as handlers receive it: its operation, its caller and its decoded body."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Literal, Protocol
@@ -16,47 +16,51 @@ class Payload(Protocol):
 
     @property
     def size(self) -> int | None:
-        """Length in bytes, None if unknown."""
+        """The length of the decoded body in bytes, or None if it is unknown."""
 
     @property
     def sha256(self) -> bytes | None:
-        """The signed SHA-256 of the whole body, None if it is not signed."""
+        """The signed SHA-256 of the entire body, or None if the body is not signed in one piece."""
 
     @property
     def announced(self) -> tuple[str, ...]:
-        """Names of the announced trailers, in lower case."""
+        """The lower-case names of the trailers that x-amz-trailer announces."""
 
     def body(self, *, digested: bool = False) -> RequestBody:
-        """The bytes, which can be read once. Raises Refused for wrong framing or signatures, and at the end for a wrong
-        SHA-256. With `digested` the caller hashes the body itself and compares the result with `sha256`."""
+        """Return the body stream, which can be read only once.
+
+        The stream raises Refused for invalid framing or chunk signatures, and at its end for a wrong SHA-256. With
+        `digested`, the caller must hash the body itself and compare the result with `sha256`.
+        """
 
     def trailers(self) -> Mapping[str, str]:
-        """The trailers; empty until the whole body was read."""
+        """Return the trailing headers. They are empty until the entire body has been read."""
 
 
 class EnclosedPayload(WholeBody):
-    """The body of a PUT inside a batch. The batch's signature has covered that whole PUT."""
+    """The in-memory body of a PUT inside a batch. It needs no verification, because the batch's signature covers the
+    entire PUT."""
 
     sha256 = None
     announced = ()
 
     @property
     def size(self) -> int:
-        """Length in bytes."""
+        """The length of the body in bytes."""
         return len(self._body)
 
     def body(self, *, digested: bool = False) -> RequestBody:
-        """The bytes."""
+        """Return the body as a stream."""
         return self
 
     def trailers(self) -> Mapping[str, str]:
-        """There are none."""
+        """Return an empty mapping, because a PUT inside a batch has no trailers."""
         return {}
 
 
 class S3Request(msgspec.Struct, frozen=True):
-    """An authenticated and authorized request. `query` has the decoded parameters; `context` is for additional
-    decisions about it. `like_minio` is the cluster's setting of that name."""
+    """An authenticated and authorized S3 request. `query` has the decoded parameters, and `context` is for additional
+    authorization checks. `like_minio` is the setting `s3.like_minio`."""
 
     request: Request
     operation: Operation
@@ -78,7 +82,8 @@ type Handler = Callable[[S3Request], Awaitable[Response]]
 
 
 class Signature(msgspec.Struct, frozen=True):
-    """How a request was signed, in the words of S3's condition keys. `signed_at`: in Unix seconds, if it is known."""
+    """How a request was signed, as values of the condition keys `s3:authType` and `s3:signatureversion`. `signed_at` is
+    in Unix seconds, or None if unknown."""
 
     kind: Literal["REST-HEADER", "REST-QUERY-STRING", "POST"]
     version: str
@@ -86,8 +91,8 @@ class Signature(msgspec.Struct, frozen=True):
 
 
 class Authenticated(msgspec.Struct, frozen=True):
-    """The sender and the body of a request, and the request itself with the headers that a presigned URL has as
-    parameters. `signature` is None for an anonymous one."""
+    """The result of authentication: the caller, the body, and the request including any headers from the query of a
+    presigned URL. `signature` is None for an anonymous request."""
 
     principal: Principal
     payload: Payload

@@ -1,12 +1,12 @@
-"""Routes a request to its operation. Pure.
+"""Routes a request to its S3 operation. Does no I/O.
 
 An operation is identified by its target (service, bucket or object), its method, and the query parameters and headers
-that it requires. If several match, the one with the most requirements wins.
+that it requires. If several match, the operation with the most requirements wins.
 
 New S3 operations often differ from existing ones by a single parameter: `DELETE /bucket/key?annotation` deletes an
-annotation, not the object. So a parameter that no operation in the table has is refused wherever ignoring it could
-change or delete something else. Ignored is only what S3 ignores too: `x-id` and other `x-` parameters, those of a
-signature, repeated headers, and on reads anything that does not look like the name of a configuration.
+annotation, not the object. So an unknown parameter is refused wherever ignoring it could change or delete the wrong
+thing. Only the parameters that S3 also ignores are ignored: `x-id` and other `x-` parameters, signature parameters,
+headers that are repeated in the query, and, on reads, anything that does not look like the name of a configuration.
 """
 
 import re
@@ -26,14 +26,16 @@ _WITHOUT_QUERY = {
 
 
 def _subresources(*, served: bool) -> frozenset[str]:
-    """Query parameters that select an operation. `id` does not: it selects one of several configurations."""
+    """Return the query parameters that select an implemented (`served`) or unimplemented operation. `id` is excluded,
+    because it selects a configuration and not an operation."""
     found = [operation for operation in OPERATIONS if (operation.support != "not implemented") == served]
     return frozenset(name for operation in found for name in operation.query) - {"id"}
 
 
 _SERVED = _subresources(served=True)
 _UNSERVED = (_subresources(served=False) - _SERVED) | {"events", "lambdaArn", "replication-metrics"}
-"""Includes three of MinIO's. `api.protocols.s3.buckets.listening` serves `events` only for a GET of a bucket."""
+"""The subresources that are not implemented, including three of MinIO's. `events` is listed because
+`api.protocols.s3.buckets.listening` serves it only for a GET of a bucket."""
 
 _PARAMETERS = frozenset(name for operation in OPERATIONS for name in operation.parameters)
 
@@ -57,7 +59,7 @@ REPEATED_HEADERS = frozenset(
 """Headers that SDKs repeat in the query of a presigned URL. As in S3, only the header itself has an effect."""
 
 _IGNORED = REPEATED_HEADERS | {"", "awsaccesskeyid", "signature"}
-"""Parameters that select no operation, by their names in lower case."""
+"""The lower-case names of the query parameters that routing ignores."""
 
 _KNOWN = _IGNORED | {
     name.lower() for name in (*_SERVED, *_UNSERVED, *_PARAMETERS, "id", "list-type", "metadata", "version")
@@ -67,8 +69,8 @@ _CONFIGURATION = re.compile(r"[A-Za-z][A-Za-z-]*")
 
 
 def route(target: Target, method: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation | None:
-    """The operation of a request, None if no operation in the table matches. It may still be one of S3's newer
-    operations: see `unknown_parameter`."""
+    """Return the operation that matches a request, or None. Even with a match, the request may be a newer S3 operation;
+    see `unknown_parameter`."""
     for operation in (_CANDIDATES if query else _WITHOUT_QUERY).get((target, method), ()):
         if not query and not operation.headers:
             return operation
@@ -83,25 +85,29 @@ def route(target: Target, method: str, query: Mapping[str, str], headers: Mappin
 
 
 def unknown_parameter(operation: Operation | None, query: Mapping[str, str]) -> str | None:
-    """A parameter that may select an operation that is not in the table. `operation` is the result of `route`."""
+    """Return a query parameter that may select an S3 operation that is missing from the table, or None. `operation` is
+    the result of `route`."""
     if operation is None:
         return next((name for name in query if name not in _SERVED and not _is_ignored(name)), None)
-    if operation.support == "not implemented":  # it is refused anyway, by its name
+    if operation.support == "not implemented":  # the operation is refused later, with its name in the error
         return None
     for name, value in query.items():
         if _has(operation, name) or _is_ignored(name) or (name == "versionId" and operation.target == "object"):
-            continue  # operations that create a version refuse it themselves; a bucket has no versions
+            continue  # only objects have versions, and handlers that create one refuse versionId themselves
         if name in _UNSERVED or operation.method not in ("GET", "HEAD"):
             return name
         is_listing = operation.target == "bucket" and operation.method == "GET" and not operation.query
         if is_listing and not value and name not in _PARAMETERS and _CONFIGURATION.fullmatch(name):
-            return name  # for `GET /bucket?newConfiguration` a list of objects is the wrong response
+            return name  # `GET /bucket?newConfiguration` must not return a list of objects
     return None
 
 
 def is_of_application(name: str, method: str) -> bool:
-    """Whether a parameter with a value means nothing to a request, in any letter case. Applications add such parameters
-    to the URLs that they sign. Those that select operations of S3 have no value."""
+    """Return whether a query parameter that has a value is application-specific, and so has no effect on the request.
+    Case is ignored.
+
+    Applications add such parameters to the URLs that they sign. The parameters that select S3 operations have no value.
+    """
     lower = name.lower()
     if lower.startswith("response-"):
         return method not in ("GET", "HEAD")
@@ -109,7 +115,7 @@ def is_of_application(name: str, method: str) -> bool:
 
 
 def methods(target: Target) -> list[str]:
-    """The methods of all operations on this target."""
+    """Return the HTTP methods of all operations on this kind of target."""
     return sorted({method for kind, method in _CANDIDATES if kind == target})
 
 

@@ -10,11 +10,11 @@ from api.protocols.s3.protocol.operation import Operation, Target
 def _unconfigured(
     noun: str, query: str, *, error: str = "", document: str = "", delete: str | None = None, listed: str = ""
 ) -> list[Operation]:
-    """The operations on a bucket configuration that is not supported yet.
+    """Return the operations for a bucket configuration that is not supported.
 
-    GET returns an `error` or an empty `document`. `delete` is the name of the DELETE operation if it is not
-    `Delete{noun}`, and "" if there is none. `listed` is for configurations with an `id`: the root of the empty document
-    that `List{noun}s` returns, which is a GET without an id.
+    GET returns the error code `error`, or an empty document with the root `document`. `delete` is the name of the
+    DELETE operation if that is not `Delete{noun}`, or "" if there is none. For configurations that have an `id`,
+    `listed` is the root of the empty document that `List{noun}s` (a GET without an id) returns.
     """
     which = ("id",) if listed else ()
     found = [

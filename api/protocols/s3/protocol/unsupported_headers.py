@@ -21,19 +21,20 @@ _EXTENDED = {
     FORCE_CREATE: ("CreateBucket",),
     FORCE_DELETE: ("DeleteBucket", "DeleteObject"),
 }
-"""The operations that act on a header of MinIO. A copy stores `SNOWBALL` like other user metadata."""
+"""The operations that support each MinIO extension header. CopyObject only stores `SNOWBALL` like other user
+metadata."""
 
 _OF_MINIO_READS = ("x-minio-extract", "x-minio-check-replication-ready")
-"""The only headers of MinIO that ask a read for another response."""
+"""The MinIO headers that change the response to a read. A read ignores all other MinIO headers."""
 
 _FEATURES: Mapping[str, str] = {
-    "x-amz-object-lock-event-hold": "an event hold",
-    "x-amz-object-lock-": "this header of object lock in this operation",
-    "x-amz-bucket-namespace": "a bucket in the namespace of an account",
+    "x-amz-object-lock-event-hold": "an Object Lock event hold",
+    "x-amz-object-lock-": "an Object Lock header that this operation does not accept",
+    "x-amz-bucket-namespace": "a bucket in an account-specific namespace (x-amz-bucket-namespace)",
     "x-amz-write-offset-bytes": "appending to objects",
-    "x-amz-rename-source": "a rename without the parameter renameObject",
+    "x-amz-rename-source": "x-amz-rename-source without the query parameter renameObject",
 }
-"""Feature that is not implemented, by prefix of the headers that request it."""
+"""Maps a header prefix to the description of the unimplemented feature that it requests."""
 
 _ENCRYPTION = ("x-amz-server-side-encryption", "x-amz-copy-source-server-side-encryption")
 
@@ -49,39 +50,43 @@ _NO_EFFECT: Mapping[str, str] = {
     "x-amz-object-lock-legal-hold": "off",
     "x-amz-server-side-encryption-bucket-key-enabled": "false",
 }
-"""Values (in lower case) that request nothing, by header: clients send them to switch a feature off, or they describe
-the only behaviour there is."""
+"""For each header, the lower-case value that is accepted because it has no effect. It either switches a feature off, or
+describes the only supported behaviour."""
 
 
 def not_implemented(what: str) -> Refused:
-    """The error for a feature that a later version may have."""
+    """Return the NotImplemented error for the feature `what`."""
     return Refused("NotImplemented", f"Your request needs {what}, which is not implemented.")
 
 
 def refuse_unsupported(operation: Operation, request: Request) -> None:
-    """Raises Refused (NotImplemented, InvalidArgument, InvalidRequest, InvalidStorageClass)."""
+    """Check that the operation is implemented and that no header requests an unsupported feature.
+
+    Raises Refused (NotImplemented, InvalidArgument, InvalidRequest, InvalidStorageClass) otherwise.
+    """
     if operation.support == "not implemented":
         raise not_implemented(operation.name)
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
-        raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
+        raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object cannot be written partially")
     for name in _suspects(*request.headers):
         if operation.name in _EXTENDED.get(name, ()) or (name == SNOWBALL and not _COPIES.isdisjoint(request.headers)):
-            continue  # a copy has the metadata of its original, which asks for nothing
+            continue  # an extension that is supported here, or the metadata of a replicated or imported object
         refuse_header(name, request.headers[name], operation)
         if name.startswith(_CONDITION) and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
-            raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")
+            raise not_implemented(f"the conditional header {name[:80]!r} in {operation.name}")
 
 
-@lru_cache(maxsize=32)  # a client sends the same names with each request
+@lru_cache(maxsize=32)  # cached because a client sends the same header names with every request
 def _suspects(*names: str) -> tuple[str, ...]:
     return tuple(filter(_MAY_BE_REFUSED.match, names))
 
 
 def refuse_header(name: str, value: str, operation: Operation) -> None:
-    """Raises Refused for one header of an operation, or for the form field of that name."""
+    """Check that one header, or the form field with that name, requests no unsupported feature. Raises Refused
+    otherwise."""
     is_read = operation.method in ("GET", "HEAD")
     if name.startswith(_OF_MINIO_READS if is_read else _OF_MINIO) and value.lower() != "false":
-        raise not_implemented(f"MinIO's {name[:80]!r} in this operation")
+        raise not_implemented(f"the MinIO header {name[:80]!r} in this operation")
     if name == _MFA:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
     if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.acts_on(name)):

@@ -1,8 +1,10 @@
-"""Writes and parses S3's XML documents. Pure: output by string concatenation, input by expat into a small tree.
+"""Writes and parses S3's XML documents. Does no I/O. Output is built by string concatenation, and input is parsed by
+expat into a small tree.
 
-Output: UTF-8, S3's namespace on the root, no white space between elements. Characters that XML 1.0 does not allow
-become numeric references, as in S3 (clients request `encoding-type=url` where that matters). Input: no DOCTYPE, so no
-entities and nothing external; depth, number of elements and size are limited. Namespaces are ignored.
+Output is UTF-8, with S3's namespace on the root and no whitespace between elements. As in S3, characters that XML 1.0
+does not allow become numeric references (clients request `encoding-type=url` where that matters). Input must not have a
+DOCTYPE, which rules out entities and external references. Its depth, number of elements and size are limited.
+Namespaces are ignored.
 """
 
 import re
@@ -17,14 +19,17 @@ NAMESPACE = "http://s3.amazonaws.com/doc/2006-03-01/"
 DECLARATION = '<?xml version="1.0" encoding="UTF-8"?>\n'
 
 BODY_BYTES_MAX = 8 * MIB
-"""A valid DeleteObjects can have 4.9 MB: 1,000 keys of 1,024 bytes, each byte written as a character reference."""
+"""The maximum size of the largest XML request bodies. A valid DeleteObjects can have 4.9 MB: 1,000 keys of 1,024 bytes,
+with each byte written as a character reference."""
 
 DEPTH_MAX = 16
 ELEMENTS_MAX = 100_000
-"""CompleteMultipartUpload of 10,000 parts with all checksums has 80,001."""
+"""The maximum number of elements in a document. A CompleteMultipartUpload of 10,000 parts with all checksums has
+80,001."""
 
 TOKEN_BYTES_MAX = 64 * KIB
-"""Of a tag or a comment, which expat buffers whole: a million attributes take it seconds. Text arrives in pieces."""
+"""The maximum size of one tag or comment. expat buffers these entirely, and needs seconds for a tag with a million
+attributes. Text needs no such limit, because it is parsed in pieces."""
 
 _FEED_BYTES = 64 * KIB
 
@@ -34,13 +39,16 @@ _REFERENCES = {"<": "&lt;", ">": "&gt;", "&": "&amp;", '"': "&quot;"}
 
 
 def escape(text: str) -> str:
-    """Text as the content of an element."""
+    """Escape text for use as the content of an XML element."""
     return _SPECIAL.sub(_reference, text)
 
 
 def readable(text: str) -> str:
-    """Text with U+FFFD for each character that XML 1.0 does not allow, because many clients cannot parse a reference to
-    one. It is for responses that clients do not request with `encoding-type=url`."""
+    """Replace each character that XML 1.0 does not allow with U+FFFD, because many clients cannot parse a reference to
+    such a character.
+
+    Use this for responses that clients do not request with `encoding-type=url`.
+    """
     return _INVALID.sub("\ufffd", text)
 
 
@@ -50,34 +58,34 @@ def _reference(match: re.Match[str]) -> str:
 
 
 def element(name: str, text: str | int) -> str:
-    """An element that contains text."""
+    """Return an XML element that contains the escaped text."""
     return f"<{name}>{escape(text) if isinstance(text, str) else text}</{name}>"
 
 
 def optional(name: str, text: str | int | None) -> str:
-    """The element, or '' for None."""
+    """Return an XML element that contains the text, or '' if `text` is None."""
     return "" if text is None else element(name, text)
 
 
 def flag(name: str, value: bool) -> str:
-    """An element that contains `true` or `false`."""
+    """Return an XML element that contains `true` or `false`."""
     return f"<{name}>{'true' if value else 'false'}</{name}>"
 
 
 def group(name: str, *inner: str) -> str:
-    """An element that contains elements."""
+    """Return an XML element that contains the already serialized elements `inner`."""
     return f"<{name}>{''.join(inner)}</{name}>"
 
 
 def document(root: str, inner: Iterable[str], *, namespace: bool = True) -> bytes:
-    """A whole document."""
+    """Return a complete XML document with a declaration, encoded as UTF-8."""
     attribute = f' xmlns="{NAMESPACE}"' if namespace else ""
     return f"{DECLARATION}<{root}{attribute}>{''.join(inner)}</{root}>".encode()
 
 
 @dataclass(slots=True)
 class Node:
-    """An element: its name without namespace, its own text, its children in order."""
+    """A parsed XML element: its name without the namespace, its own text, and its children in order."""
 
     name: str
     text: str = ""
@@ -85,36 +93,36 @@ class Node:
     attributes: dict[str, str] = field(default_factory=dict)
 
     def find(self, name: str) -> "Node | None":
-        """The first child of that name."""
+        """Return the first child with this name, or None."""
         return next((child for child in self.children if child.name == name), None)
 
     def all(self, name: str) -> list["Node"]:
-        """All children of that name."""
+        """Return all children with this name."""
         return [child for child in self.children if child.name == name]
 
     def value(self, name: str) -> str | None:
-        """The text of the first child of that name, None if there is none."""
+        """Return the text of the first child with this name, or None if there is no such child."""
         found = self.find(name)
         return None if found is None else found.text
 
 
 def check_children(node: Node, *names: str) -> None:
-    """Raises Refused (MalformedXML) if the element has children of other names."""
+    """Check that every child of the element has one of these names. Raises Refused (MalformedXML) otherwise."""
     for child in node.children:
         if child.name not in names:
             raise malformed(f"{node.name} must not contain {child.name[:80]!r}, only {', '.join(names)}")
 
 
 def required_child(node: Node, name: str) -> Node:
-    """The one child of that name. Raises Refused (MalformedXML)."""
+    """Return the only child with this name. Raises Refused (MalformedXML) if there is none, or more than one."""
     found = optional_child(node, name)
     if found is None:
-        raise malformed(f"{node.name} must have one {name}")
+        raise malformed(f"the element {node.name} must contain the element {name}")
     return found
 
 
 def optional_child(node: Node, name: str) -> Node | None:
-    """The child of that name, None if there is none. Raises Refused (MalformedXML) if there are more."""
+    """Return the child with this name, or None. Raises Refused (MalformedXML) if there is more than one."""
     found = node.all(name)
     if len(found) > 1:
         raise malformed(f"{node.name} must have at most one {name}, it has {len(found)}")
@@ -122,20 +130,21 @@ def optional_child(node: Node, name: str) -> Node | None:
 
 
 def malformed(why: str) -> Refused:
-    """The error for a body that is not the expected XML."""
+    """Return the MalformedXML error for a request body, with `why` as the reason."""
     return Refused("MalformedXML", f"The XML you provided was not well-formed or did not validate: {why}")
 
 
 def parse(body: bytes, root: str, *other_roots: str, has_namespaces: bool = True) -> Node:
-    """Parse a document whose root element is `root`, or has one of its other names. Raises Refused (MalformedXML).
+    """Parse a document whose root element is `root` or one of `other_roots`. Raises Refused (MalformedXML) if it is
+    invalid.
 
-    Clients declare the encoding of their system, or the UTF-16 of a string in .NET, and send UTF-8. So UTF-8 is tried
-    if the declared encoding fails. Without `has_namespaces`, a prefix need not be declared.
+    Some clients declare their system's encoding, or the UTF-16 of a .NET string, but send UTF-8. So UTF-8 is tried if
+    the declared encoding fails. Without `has_namespaces`, namespace prefixes need not be declared.
     """
     separator = "}" if has_namespaces else None
     try:
         found = _tree(body, expat.ParserCreate(None, separator))
-    except (expat.ExpatError, ValueError, LookupError):  # the last two are for an encoding that expat lacks
+    except (expat.ExpatError, ValueError, LookupError):  # ValueError and LookupError mean that expat lacks the encoding
         try:
             found = _tree(body, expat.ParserCreate("UTF-8", separator))
         except expat.ExpatError as error:
@@ -149,7 +158,7 @@ def parse(body: bytes, root: str, *other_roots: str, has_namespaces: bool = True
 def _tree(body: bytes, parser: expat.XMLParserType) -> Node | None:
     builder = _Builder()
     parser.buffer_text = True
-    parser.SetReparseDeferralEnabled(False)  # a token over 64 KiB is refused, so expat never parses one repeatedly
+    parser.SetReparseDeferralEnabled(False)  # safe, because the limit of 64 KiB per token bounds the cost of reparsing
     parser.StartElementHandler = builder.start
     parser.EndElementHandler = builder.end
     parser.CharacterDataHandler = builder.text
@@ -157,25 +166,27 @@ def _tree(body: bytes, parser: expat.XMLParserType) -> Node | None:
     for start in range(0, len(body), _FEED_BYTES):
         parser.Parse(body[start : start + _FEED_BYTES], False)
         if min(start + _FEED_BYTES, len(body)) - parser.CurrentByteIndex > TOKEN_BYTES_MAX:
-            raise malformed(f"a tag has over {TOKEN_BYTES_MAX} bytes")
+            raise malformed(f"an XML tag is larger than {TOKEN_BYTES_MAX} bytes")
     parser.Parse(b"", True)
     return builder.root
 
 
 class _Builder:
-    """Builds the tree and enforces its limits; its exceptions propagate through the parser."""
+    """Builds the element tree from expat's callbacks and enforces its limits. Its exceptions propagate through the
+    parser."""
 
     def __init__(self) -> None:
         self.root: Node | None = None
-        self._open: list[tuple[Node, list[str]]] = []  # with pieces of text, joined once: repeated joins are quadratic
+        # Open elements with their text pieces, joined once to avoid quadratic time.
+        self._open: list[tuple[Node, list[str]]] = []
         self._count = 0
 
     def start(self, name: str, attributes: dict[str, str]) -> None:
         self._count += 1
         if self._count > ELEMENTS_MAX:
-            raise malformed(f"it has over {ELEMENTS_MAX} elements")
+            raise malformed(f"the document has more than {ELEMENTS_MAX} elements")
         if len(self._open) >= DEPTH_MAX:
-            raise malformed(f"it is over {DEPTH_MAX} elements deep")
+            raise malformed(f"the document is nested more than {DEPTH_MAX} elements deep")
         node = Node(_local(name), attributes={_local(key): value for key, value in attributes.items()})
         if self._open:
             self._open[-1][0].children.append(node)

@@ -1,4 +1,5 @@
-"""How a bucket setting appears in S3. Each file of `api.protocols.s3.settings` declares one, as `SETTING`."""
+"""Describes how the S3 API serves a bucket setting. Each module of `api.protocols.s3.settings` declares one such
+description as `SETTING`."""
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
@@ -11,12 +12,13 @@ from api.protocols.s3.protocol.documents import DOCUMENT_BYTES_MAX
 
 @dataclass(frozen=True, slots=True)
 class XmlSetting[T]:
-    """The XML form of the setting `stored`, served at `/BUCKET?query`.
+    """Describes how the bucket setting `stored` is served as XML at `/BUCKET?query`.
 
-    PUT takes a document with the element `root` and at most `bytes_max` bytes, and responds with `put_status`. `parse`
-    validates that document and raises Refused. `write` returns the whole document for a GET.
+    PUT accepts a document with the root element `root` and at most `bytes_max` bytes, and responds with `put_status`.
+    `parse` validates that document, and raises Refused if it is invalid. `write` returns the complete document for a
+    GET.
 
-    If the setting is missing or empty, GET responds with `default`. Without a default it fails with `absent_code`.
+    If the setting is missing or empty, GET responds with `default`. Without a default, it fails with `absent_code`.
     """
 
     stored: Setting[T]

@@ -13,7 +13,7 @@ from cluster.limits import KIB
 
 RULES_MAX = 100
 CONFIGURATION_BYTES_MAX = 64 * KIB
-"""Size of the XML (S3: 64 KB)."""
+"""The maximum size of a CORS configuration in XML (S3: 64 KB)."""
 
 METHODS = ("GET", "PUT", "POST", "DELETE", "HEAD")
 USUALLY_EXPOSED = ("ETag", "Accept-Ranges", "Content-Disposition", "Content-Range", "x-amz-version-id")
@@ -27,10 +27,11 @@ _ELEMENTS = ("ID", "AllowedMethod", "AllowedOrigin", "AllowedHeader", "ExposeHea
 
 
 def parse_configuration(document: xml.Node) -> CorsRules:
-    """The rules of a `CORSConfiguration`. Raises Refused (MalformedXML, InvalidRequest)."""
+    """Parse the rules of a `CORSConfiguration` document. Raises Refused (MalformedXML, InvalidRequest) if it is
+    invalid."""
     xml.check_children(document, "CORSRule")
     if not 1 <= len(document.children) <= RULES_MAX:
-        raise xml.malformed(f"there must be 1 to {RULES_MAX} rules, there are {len(document.children)}")
+        raise xml.malformed(f"a CORS configuration must have 1 to {RULES_MAX} rules, not {len(document.children)}")
     return tuple(_rule(node) for node in document.children)
 
 
@@ -50,9 +51,9 @@ def _rule(node: xml.Node) -> CorsRule:
             _check_text(name, text)
     identifier, age = xml.optional_child(node, "ID"), xml.optional_child(node, "MaxAgeSeconds")
     if identifier is not None and len(identifier.text) > ID_CHARACTERS_MAX:
-        raise xml.malformed(f"an ID has at most {ID_CHARACTERS_MAX} characters")
+        raise xml.malformed(f"the ID of a CORS rule must not exceed {ID_CHARACTERS_MAX} characters")
     if age is not None and _AGE.fullmatch(age.text.strip()) is None:
-        raise xml.malformed(f"MaxAgeSeconds is a number of seconds, not {age.text[:40]!r}")
+        raise xml.malformed(f"MaxAgeSeconds must be a number of seconds, not {age.text[:40]!r}")
     return CorsRule(
         methods=named["AllowedMethod"],
         origins=named["AllowedOrigin"],
@@ -71,12 +72,13 @@ def _check_text(element: str, text: str) -> None:
         raise _invalid(f'{element} "{text[:80]}" can not have more than one wildcard.')
     if element == "AllowedOrigin" and not text:
         raise _invalid("AllowedOrigin can not be empty.")
-    if element != "AllowedOrigin" and text and HEADER_NAME.fullmatch(text) is None:  # tools send [""] for none
+    # Empty is allowed, because tools send [""] for no headers.
+    if element != "AllowedOrigin" and text and HEADER_NAME.fullmatch(text) is None:
         raise _invalid(f'{element} "{text[:80]}" contains invalid character.')
 
 
 def write_configuration(rules: CorsRules) -> bytes:
-    """The `CORSConfiguration` document of these rules."""
+    """Return the `CORSConfiguration` XML document for these rules."""
     return xml.document(_ROOT, [_rule_element(rule) for rule in rules])
 
 

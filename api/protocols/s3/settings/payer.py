@@ -1,4 +1,5 @@
-"""Who pays for requests to a bucket, in XML. Source: S3 API reference, PutBucketRequestPayment."""
+"""The XML format of the setting that specifies who pays for requests to a bucket. Source: S3 API reference,
+PutBucketRequestPayment."""
 
 from api.core.operations.settings.payer import PAYER
 from api.protocols.s3.protocol import xml
@@ -11,7 +12,7 @@ def _parse(document: xml.Node) -> str:
     xml.check_children(document, "Payer")
     payer = xml.required_child(document, "Payer").text
     if payer not in ("BucketOwner", "Requester"):
-        raise xml.malformed(f"Payer is BucketOwner or Requester, not {payer[:40]!r}")
+        raise xml.malformed(f"Payer must be BucketOwner or Requester, not {payer[:40]!r}")
     return payer
 
 

@@ -11,7 +11,7 @@ SETTING = XmlSetting(
     TAGS,
     query="tagging",
     root="Tagging",
-    parse=partial(parse_tagging, most=BUCKET_TAGS_MAX),
+    parse=partial(parse_tagging, tags_max=BUCKET_TAGS_MAX),
     write=write_tagging,
     put_status=204,
     absent_code="NoSuchTagSet",

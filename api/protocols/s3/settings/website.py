@@ -1,4 +1,4 @@
-"""The website of a bucket in XML."""
+"""The XML format of a bucket's website configuration."""
 
 import re
 from typing import Literal
@@ -53,7 +53,7 @@ def _protocol(text: str | None) -> Literal["http", "https"] | None:
 
 def _status(text: str | None) -> int | None:
     if text is not None and not re.fullmatch(r"[0-9]{3}", text.strip()):
-        raise Refused("InvalidRequest", f"{text[:40]!r} is not a status code of HTTP")
+        raise Refused("InvalidRequest", f"{text[:40]!r} is not an HTTP status code")
     return None if text is None else int(text)
 
 

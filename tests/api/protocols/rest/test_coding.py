@@ -33,7 +33,7 @@ async def test_a_bucket_is_coded_when_it_is_made_or_later():
         for path in ("/buckets/other", "/buckets/default/copies"):
             for coded in ("4+2", "1+1", "2+0", "2+3", "99+99"):
                 assert (
-                    "3 disks in 3 zones can carry 2+1"
+                    "3 disks in 3 zones can support 2+1"
                     in refused(await put(path, coded=coded), 400, "InvalidArgument")["message"]
                 )
             for fields in ({"coded": ""}, {"coded": "4"}, {"coded": "2+1\n"}, {"coded": "2+1", "copies": 2}):

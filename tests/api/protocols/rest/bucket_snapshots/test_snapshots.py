@@ -59,7 +59,7 @@ async def test_a_time_in_the_history_has_an_alias_and_other_times_get_advice():
         since = (await cluster.get(f"{B}/snapshots")).json["history"]["since"]
         message = refused(await cluster.get(f"{B}/alias?at={early}"), 404, "OutsideHistory")["message"]
         assert f"begins at {since}" in message
-        assert "the last snapshot before it is 'monday'" in message
+        assert "the last snapshot before that time is 'monday'" in message
         for text in (moment.removesuffix("Z"), "2999-01-01T00:00:00Z", "1900-01-01T00:00:00Z", "14:30", ":\0"):
             refused(await cluster.get(f"{B}/alias?at={quote(text)}"), 400, "InvalidTime")
         assert (await send(cluster, "DELETE", "/history")).status == 204

@@ -159,7 +159,7 @@ async def test_a_rename_locks_no_key_that_its_starter_may_not_change():
         for folder in ("a/private/", "z/private/"):
             await restrict(f"{folder}*")
             assert (
-                "every key below"
+                "every key under"
                 in refused(await site.send("POST", "/jobs", RENAME, ann.key), 403, "AccessDenied")["message"]
             )
         await restrict("other/*")

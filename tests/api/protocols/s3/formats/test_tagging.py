@@ -15,7 +15,7 @@ TAGS = st.dictionaries(TEXT.filter(lambda key: key and not key.lower().startswit
 
 def parsed(document: str | bytes, most: int = OBJECT_TAGS_MAX) -> dict[str, str]:
     raw = document.encode() if isinstance(document, str) else document
-    return parse_tagging(xml.parse(raw, "Tagging"), most=most)
+    return parse_tagging(xml.parse(raw, "Tagging"), tags_max=most)
 
 
 def of(*tags: tuple[str, str]) -> str:
