@@ -1,1 +1,1 @@
-"""The edge: a cache near the readers of a cluster. `api.protocols.origin` has the side of the cluster."""
+"""The edge, a cache that runs near the readers of a cluster. The cluster's side is in `api.protocols.origin`."""

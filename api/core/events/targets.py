@@ -1,4 +1,4 @@
-"""The names and the credentials of targets. Pure, but for the nonces of seals."""
+"""The ARNs and the encrypted credentials of targets. Does no I/O; only the encryption nonces are random."""
 
 import re
 
@@ -13,26 +13,27 @@ _ARN = re.compile(r"arn:([^:]+):(?:sqs|sns|lambda|s3):[^:]*:([^:]*):(?:function:
 
 
 def arn_of(target: Target) -> str:
-    """The name by which a bucket's configuration refers to a target.
+    """Return the ARN by which a bucket's configuration refers to a target.
 
-    Terraform accepts only a partition of AWS, and `mc event` only the services sqs, sns and lambda.
+    The format suits both tools: Terraform accepts only AWS partitions, and `mc event` only the services sqs, sns and
+    lambda.
     """
     return f"arn:aws:s3:::{target.name}" if target.kind == "s3" else queue_arn(target.name)
 
 
 def queue_arn(name: str) -> str:
-    """The ARN of a target for notifications."""
+    """Return the ARN of the notification target with this name."""
     return f"arn:aws:sqs:::{name}"
 
 
 def minio_arn(target: Target, region: str) -> str:
-    """The ARN that MinIO has for a target of its variables."""
+    """Return the ARN that MinIO would use for a target that is defined by MinIO's environment variables."""
     own = "_" if target.name == target.kind else target.name.removesuffix(f"-{target.kind}")
     return f"arn:minio:sqs:{region}:{own}:{target.kind}"
 
 
 def name_in(arn: str) -> str | None:
-    """The name of the target that an ARN means, whatever its region and account; None if it is no such ARN.
+    """Return the target name in an ARN, ignoring its region and account, or None if it is not a target ARN.
 
     MinIO's ARNs end in `ID:KIND`, and its first target of each kind has the id `_`.
     """
@@ -44,20 +45,24 @@ def name_in(arn: str) -> str | None:
 
 
 def is_open_to(target: Target, account: str) -> bool:
-    """Whether the buckets of an account may use a target without an operator's help."""
+    """Return whether a target's allow list lets the buckets of an account use it."""
     return account in target.accounts or ALL_ACCOUNTS in target.accounts
 
 
 def seal_credentials(
     sealer: Sealer, name: str, secret: str, certificate: str = "", signing_secret: str = "", session_token: str = ""
 ) -> bytes:
-    """The field `sealed` of the target `name`. Programs below level 4 cannot read one with a session token."""
+    """Encrypt a target's credentials, and return the value for its field `sealed`.
+
+    Releases below level 4 cannot read the result if it contains a session token.
+    """
     secrets = [secret, certificate, signing_secret, *filter(None, [session_token])]
     return sealer.seal(msgspec.json.encode(secrets).decode(), _subject(name))
 
 
 def destination_of(target: Target, sealer: Sealer) -> Destination:
-    """A target with its credentials in clear. Raises Refused (NoClusterKey)."""
+    """Return a target's destination with decrypted credentials. Raises Refused (NoClusterKey) if they cannot be
+    decrypted."""
     try:
         opened = sealer.unseal(target.sealed, _subject(target.name))
     except Corrupt:
@@ -68,7 +73,7 @@ def destination_of(target: Target, sealer: Sealer) -> Destination:
 
 
 def resealed(target: Target, sealer: Sealer) -> Target:
-    """A target with its credentials under the current cluster key. Raises Refused (NoClusterKey)."""
+    """Return a target with its credentials re-encrypted with the current cluster key. Raises Refused (NoClusterKey)."""
     opened = destination_of(target, sealer)
     sealed = seal_credentials(
         sealer, target.name, opened.secret, opened.certificate, opened.signing_secret, opened.session_token
@@ -77,5 +82,8 @@ def resealed(target: Target, sealer: Sealer) -> Target:
 
 
 def _subject(name: str) -> str:
-    """What a seal is bound to. No access key has a slash, so neither kind of secret opens as the other."""
+    """Return the associated data that binds encrypted credentials to a target.
+
+    Access keys never contain a slash, so a target's secret cannot be decrypted as a user's secret, or the reverse.
+    """
     return f"target/{name}"

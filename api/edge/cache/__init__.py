@@ -1,1 +1,2 @@
-"""The cache of an edge: which chunks stay on its disk, how they are filled, and how responses are made of them."""
+"""The chunk cache of an edge: which chunks stay on disk, how they are fetched, and how responses are built from
+them."""

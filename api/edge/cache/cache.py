@@ -1,4 +1,4 @@
-"""The cache of an edge: turns references into verified bytes, from its disk or from the origin."""
+"""The chunk cache of an edge: resolves chunk references to verified bytes, from the local disk or from the origin."""
 
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
@@ -21,27 +21,28 @@ from cluster.machine import whole_cores
 from cluster.memory import memory_budget
 
 type Presence = Literal["hit", "partial", "collapsed", "miss"]
-"""`collapsed`: the first block is missing, but is already being fetched for another request."""
+"""How much of a body is cached. `collapsed` means that the first block is already being fetched for another request."""
 
 
 class Cache:
-    """Its fills run in `nursery`. `close` ends its threads."""
+    """An edge's chunk cache. Fetches from the origin run in `nursery`. Call `close` to stop the cache's threads."""
 
     def __init__(self, nursery: trio.Nursery, store: Store, upstream: Upstream, limits: Limits) -> None:
         self.store = store
         self.counters = Counters()
         fingerprints = Fingerprints()
         self._fills = Fills(nursery, store, upstream, self.counters, fingerprints)
-        threads = ThreadPoolExecutor(max(8, 2 * whole_cores()), "cache")  # they also wait for the disk
+        # More threads than cores, because they wait for the disk.
+        threads = ThreadPoolExecutor(max(8, 2 * whole_cores()), "cache")
         memory_bytes = memory_budget.transfer_memory_bytes_max(limits)
         self._sources = Sources(store, self._fills, fingerprints, upstream, threads, self.counters, memory_bytes)
 
     def close(self) -> None:
-        """Wait for the reads in progress."""
+        """Stop the reader threads, after waiting for the reads in progress."""
         self._sources.threads.shutdown(cancel_futures=True)
 
     def presence(self, references: References, span: Span | None = None) -> Presence:
-        """How much of a body or of its span is cached, judged by the references that are known."""
+        """Return how much of a body, or of a byte range in it, is cached. Only the given references are considered."""
         start, stop = span or (0, references.size)
         at, has_some, lacks_some = references.start, False, False
         for one in references.chunks:
@@ -59,7 +60,7 @@ class Cache:
 
     @asynccontextmanager
     async def open(self, references: References, span: Span | None = None) -> AsyncIterator[Download]:
-        """The pieces of a body, or of its span."""
+        """Yield a Download that iterates over a body, or over a byte range in it."""
         download = Download(self._sources, references, span or Span(0, references.size))
         self._sources.downloads += 1
         try:

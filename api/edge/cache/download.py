@@ -1,11 +1,13 @@
-"""Streams a body from the cache to one client: verified bytes in order, each once, with pauses of any length.
+"""Streams a body from the cache to one client: verified bytes, in order and exactly once. The client may pause at any
+time.
 
-Blocks that are in the page cache and have fingerprints are read and verified at once. For all others a thread reads and
-verifies the next piece while the last one is sent. The bytes that are sent are the very bytes that were verified, so
-there is no `sendfile`. A compressed chunk is fetched and cached as it is stored, and decompressed for each client.
+Blocks that are in the page cache and have fingerprints are read and verified inline. For all other blocks, a thread
+reads and verifies the next piece while the previous one is sent. The bytes that are sent must be the same buffer that
+was verified, so `sendfile` is not used. A compressed chunk is fetched and cached in its stored form, and decompressed
+for each client.
 
-A damaged block is fetched again. If the disk cannot store a block, or returns it damaged again, the block goes from the
-origin to the client without the disk.
+A damaged block is fetched again. If the disk cannot store a block, or returns it damaged a second time, the block goes
+from the origin to the client without touching the disk.
 """
 
 from bisect import bisect_right
@@ -32,27 +34,29 @@ from cluster.log import get_logger
 from metaraft.protocol.compression import Frames
 
 PIECE_BYTES = MIB
-"""Size of a piece while memory is plentiful."""
+"""The size of the pieces in which a body is sent. Pieces are smaller if many downloads share the memory budget."""
 
 AHEAD_BYTES_MAX = 8 * MIB
-"""How far fills run ahead of a client: 80 MB/s at a round trip of 100 ms. A download begins with one slice."""
+"""The maximum read-ahead for one client, enough for 80 MB/s at a round trip of 100 ms. Read-ahead starts at 1 MiB."""
 
 _PATIENCE_S = 30.0
-"""How long a download that has begun retries, because a client cannot retry half of a response."""
+"""How long a download keeps retrying after it has sent its first bytes, because a client cannot retry half a
+response."""
 
 _RETRY_S = 1.0
 _READS_MAX = 2
-"""Reads of a damaged block before the disk is bypassed."""
+"""The number of attempts to read a damaged block from the disk before the disk is bypassed."""
 
 _REFERENCE_BYTES = 400
-"""Memory of one reference (estimated)."""
+"""The estimated memory use of one chunk reference."""
 
 _log = get_logger("edge")
 
 
 @dataclass(slots=True)
 class Sources:
-    """What all downloads share. Together their pieces take about `memory_bytes_max` at most."""
+    """The resources that all downloads share. `memory_bytes_max` is the approximate limit for all their buffers
+    together."""
 
     store: Store
     fills: Fills
@@ -65,8 +69,11 @@ class Sources:
 
 
 class _Place(NamedTuple):
-    """The stored bytes [offset, end) of a chunk, which lie in its blocks [first, stop) and have the span `content` of
-    its content. `cached` are the blocks that the cache had when the download reached the chunk."""
+    """The part of one chunk that a download still has to read.
+
+    It covers the stored bytes [offset, end), which are in the blocks [first, stop). `content` is the same range in the
+    decompressed content. `cached` is the set of blocks that were cached when the download reached the chunk.
+    """
 
     chunk: Chunk
     ticket: bytes
@@ -79,21 +86,21 @@ class _Place(NamedTuple):
 
 
 class Download:
-    """The pieces of a span of a body. A piece is valid until the next one is requested.
+    """An async iterator over a byte range of a body. Each piece is valid only until the next one is requested.
 
-    Iterating raises Unavailable or Corrupt: the bytes so far are then right.
+    Iterating can raise Unavailable or Corrupt. The bytes returned before the error are still correct.
     """
 
     def __init__(self, sources: Sources, references: References, span: Span) -> None:
         self._sources = sources
         self._at, self._stop = span
         self._start = self._resumed_at = self._counted_to = span.start
-        self._held: dict[int, tuple[Chunk, int]] = {}  # by the number of the reference
+        self._held: dict[int, tuple[Chunk, int]] = {}  # chunks in use, by the index of their reference
         self._next: Future[Read] | None = None
         self._piece: memoryview | None = None
-        self._frames: FrameReader | None = None  # of the reference that is being read
+        self._frames: FrameReader | None = None  # decompressor for the current reference
         self._buffer = bytearray()
-        self._needs_disk = False  # whether the page cache has lacked blocks of this download
+        self._needs_disk = False  # whether the last inline read missed the page cache
         self._use(references)
 
     def _use(self, references: References) -> None:
@@ -102,13 +109,16 @@ class Download:
         self._starts = list(accumulate((one.length for one in references.chunks), initial=references.start))
 
     def release(self) -> None:
-        """Give up the chunks, and the memory for pieces."""
+        """Release the chunks that this download holds, and free its buffers."""
         self._next, self._frames, self._buffer = None, None, bytearray()
         while self._held:
             self._sources.store.release(self._held.popitem()[1][0])
 
     def take_back(self, unsent: int) -> int:
-        """Pause: see `api.runtime.http.messages.Returnable`."""
+        """Pause the download: rewind by `unsent` bytes, free the buffers, and return the memory that remains in use.
+
+        See `api.runtime.http.messages.Returnable`.
+        """
         if self._piece is not None:
             self._piece.release()
         self._at = self._resumed_at = self._at - unsent
@@ -165,11 +175,11 @@ class Download:
         return piece
 
     async def _stored(self, place: _Place) -> memoryview:
-        """The first stored bytes of a place."""
+        """Return the next stored bytes of a chunk range."""
         return (await self._blocks(place))[place.offset % BLOCK_BYTES :][: place.end - place.offset]
 
     async def _decompressed(self, frames: Frames, content: Span) -> memoryview:
-        """The first bytes of a span of the present chunk's content."""
+        """Return the next decompressed bytes of a range in the current chunk's content."""
         reader = self._frames = self._frames or FrameReader(frames, *content)
         while not reader.has_content:
             reader.feed(await self._stored(self._place(self._at)))
@@ -179,7 +189,8 @@ class Download:
         return piece
 
     def _place(self, at: int) -> _Place:
-        """The rest of the reference that has this byte of the body."""
+        """Return the chunk range from byte `at` of the body to the end of its reference, and hold that chunk in the
+        cache."""
         number, store = bisect_right(self._starts, at) - 1, self._sources.store
         reference, start = self._references.chunks[number], self._starts[number]
         content = Span(reference.offset + at - start, reference.offset + min(reference.length, self._stop - start))
@@ -196,11 +207,11 @@ class Download:
         return _Place(chunk, reference.ticket, offset, end, first, stop, cached, content)
 
     async def _blocks(self, place: _Place) -> memoryview:
-        """At least the first block of a place."""
+        """Return one or more verified blocks from the start of a chunk range, and fetch them if they are not cached."""
         chunk, fills = place.chunk, self._sources.fills
         reading, self._next = self._next, None
         if not chunk.blocks >> place.first & 1:
-            fills.need(chunk, place.ticket, place.first, place.stop)  # before those that read ahead
+            fills.need(chunk, place.ticket, place.first, place.stop)  # start this fetch before any read-ahead
         self._read_ahead()
         for _ in range(_READS_MAX):
             if reading is None and await fills.wait(chunk, place.ticket, place.first, place.stop):
@@ -224,7 +235,7 @@ class Download:
             return memoryview(b"".join([data async for _, data in batches]))
 
     def _read_ahead(self) -> None:
-        """Begin the fills for the next bytes, the more the longer the client has kept reading."""
+        """Start fetching the upcoming bytes. The read-ahead window grows while the client keeps reading."""
         at, window = self._at, min(AHEAD_BYTES_MAX, SLICE_BLOCKS * BLOCK_BYTES + 2 * (self._at - self._resumed_at))
         until = min(at + window, self._stop, self._starts[-1])
         while at < until:
@@ -234,7 +245,8 @@ class Download:
             at += place.content.stop - place.content.start
 
     def _maybe_read_nowait(self, place: _Place) -> memoryview | None:
-        """The cached blocks at a place, if that needs neither the disk nor their hashes."""
+        """Return the cached blocks at the start of a range if they are in the page cache and have fingerprints,
+        otherwise None."""
         chunk, fingerprints = place.chunk, self._fingerprints(place)
         if not fingerprints:
             return None
@@ -246,7 +258,8 @@ class Download:
         return None if self._needs_disk else data
 
     def _maybe_begin_read(self, place: _Place) -> Future[Read] | None:
-        """Begin to read the cached blocks at a place, if there are any."""
+        """Start reading the cached blocks at the start of a range in a thread. Returns None if there are no such
+        blocks."""
         chunk, count = place.chunk, self._cached_blocks(place)
         if not count:
             return None
@@ -258,7 +271,7 @@ class Download:
         return self._sources.fingerprints.get(place.chunk.chunk_id, place.first, stop)
 
     def _cached_blocks(self, place: _Place) -> int:
-        """How many blocks the piece at a place has, if it is read from the cache now."""
+        """Return how many cached blocks from the start of a range fit into the next piece."""
         return min(run_length(place.chunk.blocks, place.first), place.stop - place.first, self._piece_blocks())
 
     def _piece_blocks(self) -> int:
@@ -267,7 +280,10 @@ class Download:
 
 
 async def _result[T](future: Future[T]) -> T:
-    """Wait for a future. Its thread starts at once, unlike a thread of trio, and so runs while this task sends."""
+    """Wait for a thread pool future, and return its result.
+
+    A thread pool is used because its work starts immediately, unlike a trio thread, and so runs while this task sends.
+    """
     if future.done():
         await trio.lowlevel.checkpoint()
         return future.result()

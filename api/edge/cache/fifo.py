@@ -1,8 +1,9 @@
-"""Decides what a cache evicts, by S3-FIFO with sizes. Pure.
+"""The eviction policy of the cache: S3-FIFO with item sizes. Does no I/O.
 
 A new item enters a small queue. If it is not used again before it reaches the end of that queue, it is evicted, and
-only its name is remembered as a ghost. An item that was used again, or that returns while it is a ghost, enters the
-main queue. There each use buys one more round. So a scan only passes through the small queue.
+only its name is remembered as a ghost. An item that was used again, or that is added again while it is a ghost, enters
+the main queue. There, each use lets the item pass through the queue one more time. So a sequential scan only affects
+the small queue.
 
 Source: Yang et al., 'FIFO queues are all you need for cache eviction', SOSP 2023.
 """
@@ -22,12 +23,12 @@ class _Item:
 
 
 class S3Fifo:
-    """The names and sizes of the items in a cache. `size` is their sum."""
+    """Tracks the names and sizes of cached items, and chooses which to evict. `size` is their total size."""
 
     def __init__(self) -> None:
         self._small: OrderedDict[bytes, _Item] = OrderedDict()
         self._main: OrderedDict[bytes, _Item] = OrderedDict()
-        self._ghosts: OrderedDict[int, None] = OrderedDict()  # by hash, which takes less memory than the name
+        self._ghosts: OrderedDict[int, None] = OrderedDict()  # stores hashes, which need less memory than names
         self._small_size = 0
         self.size = 0
 
@@ -35,7 +36,7 @@ class S3Fifo:
         return name in self._main or name in self._small
 
     def put(self, name: bytes, size: int, *, is_proven: bool = False) -> None:
-        """Add an item, or change its size. A new item that `is_proven` skips the small queue."""
+        """Add an item, or change its size. With `is_proven`, a new item goes directly into the main queue."""
         item = self._main.get(name) or self._small.get(name)
         if item is None:
             is_ghost = hash(name) in self._ghosts
@@ -47,7 +48,7 @@ class S3Fifo:
         item.size = size
 
     def use(self, name: bytes) -> None:
-        """Count a hit."""
+        """Record a cache hit for an item."""
         if item := self._main.get(name) or self._small.get(name):
             item.uses = min(item.uses + 1, _USES_MAX)
 
@@ -59,7 +60,7 @@ class S3Fifo:
             self.size -= item.size
 
     def evict(self, capacity: int) -> Iterator[bytes]:
-        """Remove items until the rest fits, and yield their names."""
+        """Evict items until the total size is within `capacity`, and yield their names."""
         while self.size > capacity:
             is_small = self._small_size > _SMALL_SHARE * capacity or not self._main
             name, item = (self._small if is_small else self._main).popitem(last=False)

@@ -1,10 +1,10 @@
-"""The files of cached chunks. All functions block, unless their names say otherwise.
+"""Reads and writes the files of cached chunks. All functions block, except those named `_nowait`.
 
-A file has the format of a chunk daemon's (`chunkd.protocol.chunk_format`), with holes for the blocks that were never
+The files have the chunk daemon's format (`chunkd.protocol.chunk_format`), with holes for the blocks that were never
 fetched. Nothing is synced and nothing is trusted: each read verifies the header against the file's name, and the blocks
-against the header or their fingerprints. So a kill or a power failure costs only the blocks that were being written.
+against the header or their fingerprints. So a crash or a power failure loses only the blocks that were being written.
 
-A set of blocks is an integer in which bit n stands for block n.
+A set of blocks is a bitmask in which bit n stands for block n.
 """
 
 import errno
@@ -33,7 +33,7 @@ _DISK = Disk()
 
 
 class Found(NamedTuple):
-    """A file at the start of the process."""
+    """A chunk file that the scan at startup found, with the set of blocks that it contains."""
 
     written_ns: int
     chunk_id: bytes
@@ -41,8 +41,11 @@ class Found(NamedTuple):
 
 
 class Read(NamedTuple):
-    """`data` is the verified blocks before the first of the `damaged` ones, and `fingerprints` are theirs. `hashes` is
-    empty if the header is bad."""
+    """The result of reading and verifying blocks.
+
+    `damaged` is the set of blocks that failed verification. `data` contains the blocks before the first damaged one,
+    and `fingerprints` contains their fingerprints. `hashes` is empty if the file's header is invalid.
+    """
 
     data: memoryview
     fingerprints: bytes
@@ -51,25 +54,27 @@ class Read(NamedTuple):
 
 
 def block_set(first: int, stop: int) -> int:
-    """The blocks [first, stop)."""
+    """Return the bitmask of the blocks [first, stop)."""
     return (1 << stop) - (1 << first)
 
 
 def run_length(blocks: int, first: int) -> int:
-    """How many consecutive blocks the set has from `first` on."""
+    """Return how many consecutive blocks, starting at block `first`, are in the bitmask."""
     rest = blocks >> first
     return (~rest & (rest + 1)).bit_length() - 1
 
 
 def path_of(folder: str, chunk_id: bytes) -> str:
-    """Where a chunk's file is."""
+    """Return the path of a chunk's cache file."""
     name = chunk_id.hex()
     return f"{folder}/{name[:2]}/{name}"
 
 
 def read_nowait(path: str, first: int, into: memoryview, fingerprints: bytes) -> bool:
-    """Fill a buffer with the blocks from `first` on. Returns whether the page cache had them all, with these
-    fingerprints."""
+    """Read blocks into a buffer without waiting for the disk, starting at block `first`.
+
+    Returns whether all the blocks were in the page cache and match the fingerprints.
+    """
     try:
         file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -84,7 +89,8 @@ def read_nowait(path: str, first: int, into: memoryview, fingerprints: bytes) ->
 def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: int, stop: int, known: bytes) -> Read:
     """Read and verify the blocks [first, stop).
 
-    `hashes` is the verified hash list, and `known` has the fingerprints of these blocks. Either may be empty.
+    `hashes` is the chunk's verified hash list, and `known` contains the fingerprints of these blocks. Either may be
+    empty.
     """
     start = first * BLOCK_BYTES
     try:
@@ -112,7 +118,8 @@ def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: i
 
 
 def write_blocks(path: str, length: int, hashes: bytes | None, first: int, data: bytes) -> None:
-    """Write whole blocks, and the header if `hashes` is given. Raises OSError."""
+    """Write complete blocks to a chunk's file. If `hashes` is given, also create the file and its header. Raises
+    OSError."""
     if hashes is not None:
         os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
     file = os.open(path, os.O_WRONLY | os.O_CLOEXEC | (0 if hashes is None else os.O_CREAT), 0o600)
@@ -131,7 +138,8 @@ def _write(file: int, data: bytes, offset: int) -> None:
 
 
 def scan(folder: str) -> Iterator[Found]:
-    """The files of chunks in a folder. Those without a block are deleted; other and unreadable files are left."""
+    """Yield the chunk files in the cache folder. Files without any block are deleted; foreign or unreadable files are
+    ignored."""
     for number in range(256):
         with suppress(OSError), os.scandir(f"{folder}/{number:02x}") as entries:
             for entry in entries:
@@ -146,7 +154,10 @@ def scan(folder: str) -> Iterator[Found]:
 
 
 def _written_blocks(path: str, stat: os.stat_result) -> int:
-    """The blocks without holes. A file system that reports no holes only causes failed verifications."""
+    """Return the set of blocks in a sparse file that contain no holes.
+
+    If the file system does not report holes, the missing blocks just fail verification later.
+    """
     length = stat.st_size - DATA_OFFSET
     if not 0 < length <= CHUNK_BYTES:
         return 0

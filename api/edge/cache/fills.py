@@ -1,8 +1,8 @@
-"""Fetches missing blocks from the origin into the cache, each block once for all requests that need it.
+"""Fetches missing blocks from the origin into the cache. Each block is fetched once for all requests that need it.
 
-A fill is a task that fetches consecutive blocks within one slice of a chunk. It verifies and stores them as they
-arrive, and its readers go on with each block. So a request never waits behind more than one slice, and a fill does not
-depend on the client that caused it.
+A fill is a task that fetches consecutive blocks within one slice (an aligned 1 MiB range) of a chunk. It verifies and
+stores the blocks as they arrive, and its readers can continue after each block. So a request never waits for more than
+one slice, and a fill does not depend on the client that started it.
 """
 
 from collections.abc import AsyncGenerator
@@ -25,12 +25,16 @@ from cluster.memory import memory_budget
 SLICE_BLOCKS = MIB // BLOCK_BYTES
 
 FETCHES_MAX = 64
-"""Fetches at the same time; additional ones wait. Reading ahead uses only half of them."""
+"""The maximum number of concurrent fetches from the origin. Read-ahead may use only half of them."""
 
 
 @dataclass(slots=True)
 class Counters:
-    """`hit_bytes` and `miss_bytes` are what clients got of chunks, by whether it was cached before their request."""
+    """The byte and block counters of the cache.
+
+    `hit_bytes` counts the chunk bytes sent to clients that were cached before the request, and `miss_bytes` counts the
+    others.
+    """
 
     hit_bytes: int = 0
     miss_bytes: int = 0
@@ -40,7 +44,8 @@ class Counters:
 
 @dataclass(eq=False)
 class _Fill:
-    """Fetches the blocks [first, stop); `first` advances. `progress` is set and replaced at each change."""
+    """One fetch of the blocks [first, stop). `first` advances as blocks arrive, and `progress` is then set and
+    replaced."""
 
     ticket: bytes
     first: int
@@ -50,7 +55,8 @@ class _Fill:
 
 
 class Fills:
-    """The fills in progress, which run in `nursery`."""
+    """Manages the fills, which are the tasks that fetch blocks from the origin into the cache. They run in
+    `nursery`."""
 
     def __init__(
         self, nursery: trio.Nursery, store: Store, upstream: Upstream, counters: Counters, fingerprints: Fingerprints
@@ -66,26 +72,32 @@ class Fills:
         self._places = trio.Semaphore(self._most)
 
     def claimed(self, chunk_id: bytes) -> int:
-        """The blocks of a chunk that are being fetched."""
+        """Return the set of a chunk's blocks that are being fetched."""
         return sum(block_set(fill.first, fill.stop) for fill in self._running.get(chunk_id, ()))
 
     def read_ahead(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> None:
-        """Begin to fetch the missing blocks in [first, stop), as far as there is room."""
+        """Start fetching the missing blocks in [first, stop), as far as the limit on concurrent fetches allows."""
         while missing := block_set(first, stop) & ~chunk.blocks & ~self.claimed(chunk.chunk_id):
             if self._count >= self._most // 2 or not self._store.is_writable:
                 return
             self._start(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
 
     def need(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> _Fill | None:
-        """The fill that brings the missing block `first`, for a reader that needs the blocks up to `stop`. None if the
-        cache cannot be written."""
+        """Return the fill that fetches the missing block `first`, and start one for the blocks up to `stop` if there is
+        none.
+
+        Returns None if the cache is not writable.
+        """
         for fill in self._running.get(chunk.chunk_id, ()):
             if fill.first <= first < fill.stop:
                 return fill
         return self._start(chunk, ticket, first, stop) if self._store.is_writable else None
 
     async def wait(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> bool:
-        """Wait until the block `first` is in the cache. False if it cannot be stored. Raises as `fetch`."""
+        """Wait until the block `first` is cached, and return True. Return False if the block cannot be stored.
+
+        Raises Unavailable, Corrupt or Refused (InvalidTicket) if the fetch fails.
+        """
         while not chunk.blocks >> first & 1:
             fill = self.need(chunk, ticket, first, stop)
             if fill is None:
@@ -93,13 +105,16 @@ class Fills:
             await fill.progress.wait()
             error = None if chunk.blocks >> first & 1 else fill.error
             if error is not None and (fill.ticket == ticket or error.code != "InvalidTicket"):
-                raise type(error)(error.code, error.message)  # a copy, because each waiter adds its own traceback
+                # Raises a copy, because each waiter adds its own traceback.
+                raise type(error)(error.code, error.message)
         return True
 
     async def fetch(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> AsyncGenerator[tuple[bytes, bytes]]:
-        """The hash list with each batch of the blocks [first, stop), verified. Another host continues after a failure.
+        """Fetch the blocks [first, stop) from the origin, and yield each verified batch together with the chunk's hash
+        list.
 
-        Raises Unavailable, Corrupt and Refused (InvalidTicket).
+        If a host fails midway, the fetch continues at another host. Raises Unavailable, Corrupt and Refused
+        (InvalidTicket).
         """
         async with self._places:
             for attempts_left in reversed(range(len(self._upstream.hosts) + 1)):
@@ -169,8 +184,10 @@ class Fills:
             fill.error = error
         except OSError as error:
             self._store.note_failure(error)
-        except BaseException as error:  # noqa: BLE001 - raises what must pass
-            fill.error = Unavailable("InternalError", "the edge has failed to fetch a chunk; see its log")
+        except BaseException as error:  # noqa: BLE001 - `contain` re-raises what must propagate
+            fill.error = Unavailable(
+                "InternalError", "the edge failed to fetch a chunk from its origin; see the edge's log"
+            )
             contain(error, "handler_failed", (TrilithError,))
         finally:
             self._count -= 1
@@ -182,9 +199,9 @@ class Fills:
 
 
 def slice_end(first: int, stop: int) -> int:
-    """The end of the slice that has the block `first`, or `stop` if that comes before."""
+    """Return the end of the aligned 1 MiB slice that contains the block `first`, or `stop` if that is smaller."""
     return min(stop, (first // SLICE_BLOCKS + 1) * SLICE_BLOCKS)
 
 
 def _wrong(reason: str) -> Corrupt:
-    return Corrupt("ChunkCorrupt", f"the edge received wrong bytes from its origin: {reason}")
+    return Corrupt("ChunkCorrupt", f"the edge received corrupt data from its origin: {reason}")

@@ -1,7 +1,7 @@
-"""Handles a client's request at an edge: the origin answers it, and the cache supplies the bytes of chunks.
+"""Handles a client's request at an edge: the origin answers it, and the cache supplies the chunk data.
 
-`Cache-Status` follows RFC 9211, in which `hit` means that the origin was not asked. So a response whose bytes were
-cached, but which the origin has decided, is `fwd=stale; detail=hit`.
+`Cache-Status` follows RFC 9211, in which `hit` means that the origin was not contacted. So if the data was cached but
+the origin authorized the request, the status is `fwd=stale; detail=hit`.
 """
 
 import json
@@ -22,7 +22,7 @@ from api.runtime.http.ranges import Span
 from api.runtime.http.records import record
 
 _NOT_PASSED = frozenset({"connection", "content-length", "date", "keep-alive", "transfer-encoding", "x-request-id"})
-"""Headers of the origin that the edge's server writes itself."""
+"""Response headers from the origin that are not forwarded, because the edge's own server sets them."""
 
 _STATUS = {
     "hit": "fwd=stale; detail=hit",
@@ -37,10 +37,10 @@ _METHODS = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "POST", "PUT"})
 
 @record
 class Answer:
-    """What the origin has answered. `marks` are its headers for the edge alone.
+    """The origin's answer to a forwarded request. `marks` contains the headers that are meant only for the edge.
 
-    With `references` the response lacks its body. If the response has a stream, it must be sent, and only once.
-    Any other answer can be used again, for as long as `protocol.DOWNLOAD_S`.
+    If `references` is set, the response has no body yet. A response with a stream must be sent exactly once. Any other
+    answer can be reused for up to `protocol.DOWNLOAD_S`.
     """
 
     response: Response
@@ -49,7 +49,10 @@ class Answer:
 
 
 class Forwarder:
-    """`outcomes` counts the responses by how much of their bodies was cached: hit, partial, miss or bypass."""
+    """Forwards client requests to the origin, and fills in the response bodies from the cache.
+
+    `outcomes` counts the responses by how much of the body was cached: hit, partial, miss or bypass.
+    """
 
     def __init__(self, name: str, upstream: Upstream, cache: Cache) -> None:
         self._name = name if re.fullmatch(r"[A-Za-z][\w.-]*", name, re.ASCII) else json.dumps(name)  # RFC 8941 3.3
@@ -59,11 +62,12 @@ class Forwarder:
         self.outcomes: Counter[str] = Counter()
 
     async def handle(self, request: Request) -> Response:
-        """The response to a request. Raises as `ask`."""
+        """Forward a request to the origin, and return the response for the client. Raises the errors of
+        `Upstream.forward`."""
         return self.respond(await self.ask(request))
 
     async def ask(self, request: Request) -> Answer:
-        """Forward a request. Raises what `Upstream.forward` raises."""
+        """Forward a request to the origin, and return the origin's answer. Raises the errors of `Upstream.forward`."""
         request.notes.operation = request.method if request.method in _METHODS else ""
         reply = await self._upstream.forward(request, self._via)
         headers = tuple(one for one in reply.headers if one[0] not in _NOT_PASSED and not one[0].startswith(PREFIX))
@@ -83,8 +87,10 @@ class Forwarder:
         return Answer(response, None, marks)
 
     def respond(self, answer: Answer, span: Span | None = None, *, status: str = "", age_s: int = 0) -> Response:
-        """The response for an answer, or with only a span of its body. `status` replaces the parameters of
-        Cache-Status if the origin was not asked."""
+        """Build the client's response from an answer of the origin, optionally with only a byte range of the body.
+
+        If the origin was not contacted for this request, `status` supplies the parameters of the Cache-Status header.
+        """
         response, references = answer.response, answer.references
         presence = "bypass" if references is None else self._cache.presence(references, span)
         outcome = "hit" if status and references is None else presence

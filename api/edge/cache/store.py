@@ -1,7 +1,8 @@
-"""The index of the cached chunks, which keeps them within the cache's size and the free space of its disk.
+"""The index of the cached chunks, which keeps them within the cache's size limit and the free space of its disk.
 
-The index is only in memory, and is rebuilt from the files at the start. A chunk counts with its header and its whole
-blocks, so even tiny chunks cannot make the index large. The file of an evicted chunk stays until its last user leaves.
+The index is kept only in memory, and is rebuilt from the files at startup. Each chunk is charged for its header and for
+full blocks, so even tiny chunks cannot make the index large. The file of an evicted chunk is deleted only when its last
+user releases it.
 """
 
 import errno
@@ -19,16 +20,17 @@ from cluster.limits import BLOCK_BYTES, MIB
 from cluster.log import get_logger
 
 RESERVE_BYTES = 256 * MIB
-"""The cache leaves this much of its disk free, or a twentieth of a smaller disk."""
+"""The disk space that the cache leaves free. On a small disk, it leaves a twentieth of the disk instead."""
 
 MEASURE_S = 1.0
-"""Interval in which the free space is measured, and the pause in writing after a write has failed."""
+"""The interval between checks of the free disk space, and also the pause in writing after a failed write."""
 
 _log = get_logger("edge")
 
 
 class Chunk:
-    """A chunk that is in use. `blocks` are those in its file, and `hashes` is empty until its header is verified."""
+    """A cached chunk that is in use. `blocks` is the set of blocks in its file. `hashes` is empty until the header is
+    verified."""
 
     def __init__(self, chunk_id: bytes, length: int, path: str, blocks: int) -> None:
         self.chunk_id = chunk_id
@@ -40,10 +42,10 @@ class Chunk:
 
 
 class Store:
-    """The chunks in one folder. `size_bytes` is the most that they may take."""
+    """The index of the chunks in the cache folder. `size_bytes` is the maximum size of the cache."""
 
     def __init__(self, folder: Path, size_bytes: int) -> None:
-        """Read the folder, and evict what exceeds the size. Blocks."""
+        """Scan the cache folder, and evict chunks until they fit the size limit. Blocks."""
         self.size_bytes = size_bytes
         self.evicted_chunks = self.failed_writes = 0
         self._folder = str(folder)
@@ -59,24 +61,25 @@ class Store:
 
     @property
     def used_bytes(self) -> int:
-        """What the chunks count for."""
+        """The space charged for all cached chunks."""
         return self._fifo.size
 
     @property
     def is_writable(self) -> bool:
-        """Whether no write has failed lately."""
+        """Whether the cache may be written, which is false for a moment after a failed write."""
         return trio.current_time() >= self._failed_at + MEASURE_S
 
     def __len__(self) -> int:
         return len(self._blocks)
 
     def blocks_of(self, chunk_id: bytes) -> int:
-        """The cached blocks of a chunk."""
+        """Return the set of a chunk's blocks that are cached."""
         held = self._held.get(chunk_id)
         return self._blocks.get(chunk_id, 0) if held is None else held.blocks
 
     def hold(self, chunk_id: bytes, length: int) -> Chunk:
-        """Begin to use a chunk, cached or not. Each call needs a `release`."""
+        """Acquire a chunk, whether it is cached or not, so that its file is not deleted. Each call needs a matching
+        `release`."""
         chunk = self._held.get(chunk_id)
         if chunk is None:
             path = files.path_of(self._folder, chunk_id)
@@ -85,7 +88,7 @@ class Store:
         return chunk
 
     def release(self, chunk: Chunk) -> None:
-        """End a use."""
+        """Release a chunk that `hold` returned. The last release deletes the file if the chunk was evicted."""
         chunk.users -= 1
         if not chunk.users:
             del self._held[chunk.chunk_id]
@@ -93,13 +96,13 @@ class Store:
                 self._delete(chunk.chunk_id)
 
     def count_hit(self, chunk: Chunk) -> None:
-        """Note that a request has found all the blocks that it needs."""
+        """Record that a request found all the blocks that it needs from this chunk in the cache."""
         if chunk.chunk_id not in self._blocks:
             self.set_blocks(chunk, chunk.blocks)
         self._fifo.use(chunk.chunk_id)
 
     def set_blocks(self, chunk: Chunk, blocks: int) -> None:
-        """Note which blocks a chunk's file has, and make room for them."""
+        """Record which blocks a chunk's file contains, and evict chunks if the cache is then over its limit."""
         chunk.blocks = blocks
         if not blocks:
             self._blocks.pop(chunk.chunk_id, None)
@@ -111,7 +114,7 @@ class Store:
         self._evict()
 
     def note_failure(self, error: OSError) -> None:
-        """Pause writing. If the disk or a quota is full, also evict a tenth of the cache."""
+        """Record a failed write and pause writing. If the disk or a quota is full, also evict a tenth of the cache."""
         self.failed_writes += 1
         if not self.is_writable:
             return
@@ -139,7 +142,8 @@ class Store:
                 self._delete(chunk_id)
 
     def _delete(self, chunk_id: bytes) -> None:
-        """Not in a thread, where the deletion could hit the next file of that name."""
+        """Delete a chunk's file. This runs inline, because a thread could be late and delete a newer file with the same
+        name."""
         with suppress(OSError):
             os.unlink(files.path_of(self._folder, chunk_id))
 

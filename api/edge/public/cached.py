@@ -1,7 +1,8 @@
-"""The responses that an edge keeps in memory, and their eviction by tags. No I/O.
+"""The responses that an edge keeps in memory, and their eviction by cache tags. Does no I/O.
 
-A response reflects every change before its request was sent, but perhaps none after that. An eviction may overtake it.
-So a response is cached only if none of its tags was evicted while its request was in progress.
+A response reflects every change made before its request was sent, but possibly no later change. The eviction for a
+later change may arrive before the response does. So a response is cached only if none of its tags was evicted while its
+request was in progress.
 """
 
 from collections import OrderedDict
@@ -14,12 +15,12 @@ from api.runtime.http.cache_control import Lifetime
 from api.runtime.http.records import record
 
 _ENTRY_BYTES, _HEADER_BYTES, _REFERENCE_BYTES, _FRAMES_BYTES = 1500, 200, 300, 200
-"""Roughly the memory of an entry, a header, a reference and its frames, without their texts."""
+"""The approximate memory overhead of a cache entry, a header, a chunk reference and a reference's frame table."""
 
 
 @record
 class CachedResponse:
-    """A whole response, whose request was sent at `since` on trio's clock."""
+    """A complete cached response. `since` is the time on trio's clock at which its request was sent."""
 
     answer: Answer
     tags: tuple[int, ...]
@@ -30,13 +31,14 @@ class CachedResponse:
 
 @dataclass(eq=False)
 class Fill:
-    """A request in progress, and the sets of tags that were evicted meanwhile. None stands for all tags."""
+    """Records the sets of tags that are evicted while a request to the origin is in progress. None stands for all
+    tags."""
 
     evicted: list[frozenset[int] | None] = field(default_factory=list)
 
 
 class CachedResponses:
-    """Keeps responses by key. Above `bytes_max` it drops those that were used least recently."""
+    """An LRU cache of responses, limited to `bytes_max` of memory."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -52,7 +54,7 @@ class CachedResponses:
 
     @contextmanager
     def filling(self) -> Iterator[Fill]:
-        """Watch the evictions while a request is in progress."""
+        """Yield a `Fill` that records all evictions while a request to the origin is in progress."""
         fill = Fill()
         self._fills.add(fill)
         try:
@@ -61,7 +63,7 @@ class CachedResponses:
             self._fills.remove(fill)
 
     def maybe_add(self, key: Hashable, cached: CachedResponse, fill: Fill) -> None:
-        """Keep the response of a fill that is still open, unless it was evicted on its way."""
+        """Cache a response, unless one of its tags was evicted during the request. Call it inside `filling`."""
         if any(tags is None or not tags.isdisjoint(cached.tags) for tags in fill.evicted):
             return
         self.drop(key)
@@ -81,7 +83,8 @@ class CachedResponses:
                     del self._by_tag[tag]
 
     def evict(self, tags: Iterable[int] | None) -> None:
-        """Drop the responses that have one of these tags, or with None all, also those that are on their way."""
+        """Evict the responses that have any of these tags, including responses still in flight. None evicts all
+        responses."""
         evicted = None if tags is None else frozenset(tags)
         for fill in self._fills:
             fill.evicted.append(evicted)
@@ -91,7 +94,7 @@ class CachedResponses:
 
 
 def memory_of(answer: Answer, key_bytes: int) -> int:
-    """An estimate of the memory that keeping an answer takes."""
+    """Return an estimate of the memory needed to cache an answer."""
     response, chunks = answer.response, () if answer.references is None else answer.references.chunks
     headers = sum(_HEADER_BYTES + len(name) + len(value) for name, value in response.headers)
     references = sum(_REFERENCE_BYTES + len(one.ticket) + _FRAMES_BYTES * bool(one.frames) for one in chunks)

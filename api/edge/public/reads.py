@@ -1,9 +1,10 @@
-"""Answers public reads from cached responses, as a shared cache of RFC 9111 with stale-if-error of RFC 5861.
+"""Answers public reads from cached responses, as a shared cache (RFC 9111) with stale-if-error (RFC 5861).
 
 The origin marks the responses that may be cached (`api.core.access.sharing`). A cached response is used only if all its
-bytes are cached. While the edge does not hear of evictions, a cached response can only stand in for an error.
+data is cached. While the edge receives no evictions from the origin, a cached response is used only in place of an
+error.
 
-The `Follower` follows the origin's evictions with one long poll, and knows whether the cached responses are current.
+The `Follower` receives the origin's evictions through a long poll, and tracks whether the cached responses are current.
 """
 
 import math
@@ -29,13 +30,13 @@ from cluster.limits import MIB
 from cluster.memory import memory_budget
 
 CACHED_BYTES_MAX = 64 * MIB
-"""Memory for cached responses: about 15,000 of them."""
+"""The memory limit for cached responses, which is enough for about 15,000 of them."""
 
 BRIDGE_AFTER_S = 3.0
-"""How long a request waits for the origin, if a stale response may stand in for it."""
+"""How long a request waits for the origin before it is answered with a stale cached response, if one is allowed."""
 
 _FRESH_S_MAX = DOWNLOAD_S // 2
-"""The ticket of a cached response must still last for a download."""
+"""The maximum age of a response that is served as fresh. It leaves half of the ticket's lifetime for the download."""
 
 _SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
 _CHECKSUM_MODE = "x-amz-checksum-mode"
@@ -43,17 +44,19 @@ _OF_ONE_REQUEST = ("x-amz-request-id", "x-amz-id-2")
 _WITH_304 = frozenset({"cache-control", "etag", "expires", "last-modified", "vary", "x-amz-version-id"})
 
 SILENT_S = 3.0
-"""Cached responses are current for this long after the last poll that was answered began. The origin answers within a
-second, so two polls fit."""
+"""How long cached responses count as current after the start of the last successful poll.
+
+The origin answers a poll within a second, so this allows for two polls.
+"""
 
 _PAUSE_S = 0.1
-"""Between two polls, so that the changes of a busy bucket come in batches."""
+"""The minimum interval between two polls, so that the changes of a busy bucket arrive in batches."""
 
 _RETRY_S = 0.5
 
 
 class Follower:
-    """Evicts from `cached` while `run` is running."""
+    """Polls the origin for evictions, and applies them to `cached` while `run` is running."""
 
     def __init__(self, upstream: Upstream, cached: CachedResponses) -> None:
         self._upstream = upstream
@@ -63,11 +66,12 @@ class Follower:
 
     @property
     def is_current(self) -> bool:
-        """Whether the edge has heard of all but the very latest changes."""
+        """Whether the edge has received the evictions for all changes, except those of the last few seconds."""
         return trio.current_time() < self._current_until
 
     async def run(self) -> None:
-        """Poll until cancelled. After a failure it continues at its cursor, and so misses no change."""
+        """Poll the origin until cancelled. After a failure, polling resumes at the same cursor, so no change is
+        missed."""
         while True:
             began = trio.current_time()
             try:
@@ -79,7 +83,7 @@ class Follower:
                     self._cached.evict(None)
                 await trio.sleep(_RETRY_S)
                 continue
-            if found.cluster_id != self._cursor.cluster_id:  # a restored backup undoes changes, and has a new id
+            if found.cluster_id != self._cursor.cluster_id:  # a new id means that a restore has rolled back changes
                 self._cached.evict(None)
             elif found.tags != ():
                 self._cached.evict(found.tags)
@@ -88,7 +92,7 @@ class Follower:
 
 
 class _Key(NamedTuple):
-    """All of a public read that its whole response depends on."""
+    """The cache key of a public read: all parts of the request that the full response depends on."""
 
     scheme: str
     host: str
@@ -99,7 +103,10 @@ class _Key(NamedTuple):
 
 
 class PublicReads:
-    """Stands before `forwarder`. `follower.run` must be running. `local` counts the responses without the origin."""
+    """Serves anonymous reads from cached responses, and passes all other requests to `forwarder`.
+
+    `follower.run` must be running. `local` counts the responses that were served without contacting the origin.
+    """
 
     def __init__(self, forwarder: Forwarder, upstream: Upstream, cache: Cache) -> None:
         self._forwarder = forwarder
@@ -109,14 +116,14 @@ class PublicReads:
         self.local = 0
 
     async def handle(self, request: Request) -> Response:
-        """The response to any request. Raises as `Forwarder.ask`."""
+        """Handle any client request, from the response cache if possible. Raises the errors of `Forwarder.ask`."""
         if WARM_HEADER in request.headers and request.method == "GET":
             return await _drained(self._forwarder, await self._forwarder.ask(request))
         if (key := _key_of(request)) is not None:
             return self._maybe_fresh(request, key) or await self._forward(request, key)
         response = await self._forwarder.handle(request)
         if request.method not in ("GET", "HEAD", "OPTIONS") and response.status < 400:
-            self.cached.evict([_url_tag(request)])  # the client reads its own write (RFC 9111 4.4)
+            self.cached.evict([_url_tag(request)])  # so that the client reads its own write (RFC 9111 4.4)
         return response
 
     def _maybe_fresh(self, request: Request, key: _Key) -> Response | None:
@@ -155,7 +162,7 @@ class PublicReads:
         return self._forwarder.respond(answer)
 
     async def _ask(self, request: Request, key: _Key) -> Answer:
-        """Forward a request. Its answer replaces the cached one."""
+        """Forward a request to the origin, and replace the cached response with the new answer if that is cacheable."""
         since = trio.current_time()
         with self.cached.filling() as fill:
             answer = await self._forwarder.ask(request)
@@ -171,19 +178,23 @@ class PublicReads:
         return answer
 
     async def _keep_whole(self, request: Request, key: _Key) -> None:
-        """Ask for the whole response, which has only references, to answer additional ranges and conditions."""
+        """Fetch and cache the full response, so that later range and conditional requests can be answered locally.
+
+        This is cheap, because the origin sends only chunk references.
+        """
         headers = {name: value for name, value in request.headers.items() if name not in _SELECTING}
         with trio.move_on_after(BRIDGE_AFTER_S):
             try:
                 whole = await self._ask(replace(request, method="GET", headers=headers), key)
                 if whole.response.stream is not None:
                     async with whole.response.stream():
-                        pass  # closes its connection
+                        pass  # entering and leaving the stream closes its connection
             except TrilithError:
                 return
 
     def _maybe_respond(self, request: Request, cached: CachedResponse, status: str) -> Response | None:
-        """None if the origin must respond: for missing bytes, a failed condition or an invalid range."""
+        """Build a response from the cache, or return None if data is missing, a precondition fails or the range is
+        invalid."""
         whole, references = cached.answer.response, cached.answer.references
         headers = [header for header in whole.headers if header[0] not in _OF_ONE_REQUEST]
         fields, size, span = dict(headers), whole.length or 0, None
@@ -217,7 +228,7 @@ class PublicReads:
 
 
 def _key_of(request: Request) -> _Key | None:
-    """None for a request that is not a plain anonymous read."""
+    """Return the cache key of a request, or None if the request is not a plain anonymous read."""
     headers = request.headers
     if request.method not in ("GET", "HEAD") or request.length != 0 or "authorization" in headers:
         return None
@@ -248,8 +259,11 @@ def _age_s(cached: CachedResponse) -> float:
 
 
 async def _drained(forwarder: Forwarder, answer: Answer) -> Response:
-    """The response to a request that warms the cache. For a public read it is the usual one, because anybody could
-    otherwise load the link to the origin at no cost of their own."""
+    """Answer a cache-warming request: fetch the body into the cache, and respond with 204.
+
+    A public read gets the normal response instead. Otherwise anybody could saturate the link to the origin at no cost
+    to themselves.
+    """
     response = forwarder.respond(answer)
     if ("cdn-cache-control", "private") not in response.headers:
         return response

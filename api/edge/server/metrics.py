@@ -1,6 +1,7 @@
-"""The metrics of an edge, in the format of Prometheus. The HTTP metrics have the same names as at the origin.
+"""The Prometheus metrics of an edge. The HTTP metrics have the same names as at the origin.
 
-`send_reports` sends an edge's counters to the origin, for `trilith edge list`, and learns the hosts of the origin.
+`send_reports` sends the edge's counters to the origin for `trilith edge list`, and receives the origin's hosts in
+return.
 """
 
 from collections.abc import Iterator
@@ -27,27 +28,51 @@ from cluster.errors import TrilithError
 from metaraft.protocol.commands.edges import EdgeReport
 
 _CACHE: tuple[Row[Cache], ...] = (
-    ("trilith_edge_hit_bytes_total", "Bytes sent that were cached.", lambda cache: cache.counters.hit_bytes),
-    ("trilith_edge_miss_bytes_total", "Bytes sent that were not cached.", lambda cache: cache.counters.miss_bytes),
+    (
+        "trilith_edge_hit_bytes_total",
+        "Bytes sent to clients that were already cached.",
+        lambda cache: cache.counters.hit_bytes,
+    ),
+    (
+        "trilith_edge_miss_bytes_total",
+        "Bytes sent to clients that had to be fetched from the origin.",
+        lambda cache: cache.counters.miss_bytes,
+    ),
     (
         "trilith_edge_fetched_bytes_total",
-        "Bytes of blocks from the origin.",
+        "Bytes fetched from the origin.",
         lambda cache: cache.counters.fetched_bytes,
     ),
-    ("trilith_edge_damaged_blocks_total", "Cached blocks found damaged.", lambda cache: cache.counters.damaged_blocks),
-    ("trilith_edge_evicted_chunks_total", "Chunks evicted for room.", lambda cache: cache.store.evicted_chunks),
-    ("trilith_edge_failed_writes_total", "Writes that the disk refused.", lambda cache: cache.store.failed_writes),
-    ("trilith_edge_cached_chunks", "Chunks in the cache, whole or not.", lambda cache: len(cache.store)),
-    ("trilith_edge_cached_bytes", "What the cached chunks count for.", lambda cache: cache.store.used_bytes),
-    ("trilith_edge_cached_bytes_max", "The size of the cache.", lambda cache: cache.store.size_bytes),
+    (
+        "trilith_edge_damaged_blocks_total",
+        "Cached blocks that were found to be damaged.",
+        lambda cache: cache.counters.damaged_blocks,
+    ),
+    (
+        "trilith_edge_evicted_chunks_total",
+        "Chunks evicted from the cache to free space.",
+        lambda cache: cache.store.evicted_chunks,
+    ),
+    ("trilith_edge_failed_writes_total", "Failed writes to the cache's disk.", lambda cache: cache.store.failed_writes),
+    (
+        "trilith_edge_cached_chunks",
+        "Chunks in the cache, including partly cached chunks.",
+        lambda cache: len(cache.store),
+    ),
+    ("trilith_edge_cached_bytes", "Disk space used by the cached chunks.", lambda cache: cache.store.used_bytes),
+    (
+        "trilith_edge_cached_bytes_max",
+        "The configured maximum size of the cache.",
+        lambda cache: cache.store.size_bytes,
+    ),
 )
 _UP: Row[Host] = ("trilith_edge_origin_up", "Whether a host of the origin serves reads.", lambda host: not host.failure)
-_OPEN: Row[int] = ("trilith_edge_connections", "Open connections of clients.", float)
+_OPEN: Row[int] = ("trilith_edge_connections", "Open client connections.", float)
 
 
 @dataclass(frozen=True)
 class Metrics:
-    """Reads the metrics from the parts of an edge."""
+    """A Prometheus collector that reads the metrics from the components of an edge."""
 
     name: str
     requests: RequestCounters
@@ -57,11 +82,11 @@ class Metrics:
     forwarder: Forwarder
 
     def text(self) -> bytes:
-        """The response to a scrape."""
+        """Return all metrics in the Prometheus text format."""
         return generate_latest(self)
 
     def collect(self) -> Iterator[Metric]:
-        """All families."""
+        """Yield all metric families of the edge."""
         edge = (self.name,)
         yield from of_requests({self.name: Requests.of(self.requests)})
         yield from gauges(("edge",), _CACHE, [(edge, self.cache)])
@@ -75,7 +100,11 @@ class Metrics:
 
 
 async def send_reports(upstream: Upstream, forwarder: Forwarder, cache: Cache, reads: PublicReads) -> None:
-    """Report until cancelled: at once, then every `REPORT_S` if a counter has changed."""
+    """Send the edge's counters to the origin until cancelled.
+
+    The first report is sent immediately. Later reports follow every `REPORT_S` if a counter has changed, and every
+    `IDLE_REPORT_S` otherwise.
+    """
     began, sent, sent_at = trio.current_time(), None, 0.0
     while True:
         outcomes, counters, now = forwarder.outcomes, cache.counters, trio.current_time()
@@ -89,7 +118,7 @@ async def send_reports(upstream: Upstream, forwarder: Forwarder, cache: Cache, r
             size_bytes=cache.store.size_bytes,
         )
         if report != sent or now - sent_at >= IDLE_REPORT_S:
-            with suppress(TrilithError):  # `Upstream` logs why
+            with suppress(TrilithError):  # `Upstream` already logs the failure
                 hosts = await upstream.call(REPORT, encode(replace(report, up_s=int(now - began))), wait_s=REPORT_S)
                 upstream.learn(decode(hosts, list[str]))
                 sent, sent_at = report, now

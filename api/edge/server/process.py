@@ -1,7 +1,7 @@
-"""Runs an edge: composes its parts, serves its ports, and shuts down in order.
+"""Runs an edge: builds its components, serves its ports, and shuts down gracefully.
 
-The edge answers health checks itself, at the origin's paths. `live` passes while the process runs. The others pass
-while a host of the origin serves reads and has not refused the edge's token.
+The edge answers health checks itself, at the same paths as the origin. The check `live` passes while the process runs.
+The other checks pass while a host of the origin serves reads and has not refused the edge's token.
 """
 
 import os
@@ -42,14 +42,14 @@ from cluster.log import get_logger
 from cluster.outside_tls import outside_context
 
 GRACEFUL_S = 6.0
-"""How long requests in progress may take when the edge stops."""
+"""How long a stopping edge waits for the requests in progress."""
 
 _log = get_logger("edge")
 
 
 @dataclass(frozen=True)
 class Settings:
-    """What an edge runs with. `tls` is for the clients at `port`; `metrics_port` is plain HTTP."""
+    """The configuration of an edge. `tls` applies to clients on `port`; `metrics_port` always uses plain HTTP."""
 
     token: Token
     store: Store
@@ -62,7 +62,7 @@ class Settings:
 
 @dataclass(frozen=True)
 class Edge:
-    """The parts of a running edge."""
+    """The components of a running edge."""
 
     upstream: Upstream
     cache: Cache
@@ -73,8 +73,10 @@ class Edge:
 async def run_edge(
     settings: Settings, stopping: trio.Event, *, task_status: trio.TaskStatus[Edge] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Serve until `stopping`, then complete open requests. Started once the ports serve, whether the origin does or
-    not."""
+    """Run an edge until `stopping` is set, then finish the open requests.
+
+    The task counts as started once its ports accept requests, even if the origin is unreachable.
+    """
     token, limits = settings.token, settings.limits
     upstream = Upstream(
         token.origins, token.credential, origin_context(token), is_fixed=token.is_fixed, open_paths=PATHS
@@ -91,15 +93,18 @@ async def run_edge(
 
 
 def origin_context(token: Token) -> ssl.SSLContext:
-    """TLS to the origin, which trusts the token's certificates beside the system's. Raises Refused (BadEdgeToken)."""
+    """Return the TLS context for connections to the origin, which trusts the token's certificates and the system's CAs.
+
+    Raises Refused (BadEdgeToken) if the token's certificates are invalid.
+    """
     if not any(url.startswith("https:") for url in token.origins):
-        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # unused; loading the system's authorities is slow
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # never used; avoids the slow loading of the system's CAs
     context = outside_context()
     if token.certificates:
         try:
             context.load_verify_locations(cadata=token.certificates)
         except (ssl.SSLError, TypeError) as error:
-            raise Refused("BadEdgeToken", f"the certificates in the token cannot be used: {error}") from error
+            raise Refused("BadEdgeToken", f"the certificates in the edge token cannot be used: {error}") from error
     return context
 
 
@@ -151,7 +156,8 @@ def _health(path: bytes, upstream: Upstream) -> Response:
 
 
 def _error_response(name: str, error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
-    """An error of the edge itself, in the dialect of the request."""
+    """Return the response for an error of the edge itself, in the format of the API (S3 or REST) that the request
+    used."""
     scheme = dict(scope["headers"]).get(b"authorization", b"").partition(b" ")[0].lower()
     if scheme in (b"basic", b"bearer", b"trilith"):
         return native.error_response(error, request_id)

@@ -1,7 +1,8 @@
-"""One HTTP/1.1 connection of an edge to a host of its origin.
+"""One HTTP/1.1 connection from an edge to a host of its origin.
 
-This is no general client: the peer is our own server. It does what a proxy needs and libraries lack. It sends headers
-exactly as they were signed, waits for `100 Continue`, and receives a response while it still sends the body.
+This is not a general HTTP client, because the peer is always our own server. It does what a proxy needs and libraries
+lack: it sends headers exactly as they were signed, waits for `100 Continue`, and can receive a response while it is
+still sending the body.
 """
 
 import math
@@ -17,7 +18,7 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import KIB, Limits
 
 BUFFERED_BYTES_MAX = 64 * KIB
-"""A response's body up to this size is read with its head."""
+"""The maximum size of a response body that is read into memory together with the headers."""
 
 _HEAD_BYTES_MAX = 256 * KIB
 _LIMITS = Limits()
@@ -28,10 +29,10 @@ class Broken(Exception):
 
 
 class Reply:
-    """A response of the origin. `body` is None while it is still on the connection: the reply must then be closed.
+    """A response from the origin. `body` is None while the body is unread; the caller must then close the reply.
 
-    `headers` are in order, and `fields` by name. With `has_open_head` additional headers follow
-    (`api.protocols.s3.protocol.long_responses`).
+    `headers` lists the headers in order, and `fields` maps their names to values. If `has_open_head` is set, more
+    headers will follow (`api.protocols.s3.protocol.long_responses`).
     """
 
     def __init__(self, connection: "Connection", status: int, headers: Headers, *, has_open_head: bool) -> None:
@@ -46,7 +47,8 @@ class Reply:
         self._is_read = False
 
     async def late_headers(self) -> AsyncGenerator[Headers]:
-        """The rest of an open head. Raises Broken."""
+        """Yield the headers that the origin sends late in a long-running response. Raises Broken if the connection
+        fails."""
         assert self._connection is not None
         while self.has_open_head:
             line = await self._connection.receive_line()
@@ -55,7 +57,7 @@ class Reply:
                 yield (_header(line),)
 
     async def pieces(self) -> AsyncGenerator[bytes]:
-        """The body. Raises Broken."""
+        """Yield the response body piece by piece. Raises Broken if the connection fails."""
         if self.body is not None:
             yield self.body
             return
@@ -82,15 +84,16 @@ class Reply:
         self._is_read = True
 
     async def read(self, bytes_max: int) -> bytes:
-        """Read the whole body into `body`. Raises Broken."""
+        """Read the entire body, store it in `body` and return it. Raises Broken if it is too long or the connection
+        fails."""
         if self.body is None:
             if self.length is None or self.length > bytes_max:
-                raise Broken(f"a response has no length of at most {bytes_max} bytes")
+                raise Broken(f"a response from the origin has no Content-Length, or is longer than {bytes_max} bytes")
             self.body = b"".join([piece async for piece in self.pieces()])
         return self.body
 
     def close(self) -> None:
-        """Release the connection. It is used again if the whole body was read."""
+        """Release the connection. It is reused if the entire body was read."""
         connection, self._connection = self._connection, None
         if connection is not None:
             is_read = self._is_read or self.body is not None
@@ -98,10 +101,10 @@ class Reply:
 
 
 class Connection:
-    """`on_end` is called after each exchange, with whether the connection can carry another one.
+    """One connection to the origin. After each request, `on_end` is called with whether the connection can be reused.
 
-    `has_begun_body` and `has_sent_all` say how far the last request got. `received_at` and `active_at` are the times of
-    the last bytes from the peer, and of the last progress in either direction.
+    `has_begun_body` and `has_sent_all` show how much of the last request was sent. `received_at` is when the peer last
+    sent data, and `active_at` is when data last moved in either direction.
     """
 
     def __init__(self, stream: Stream, on_end: Callable[["Connection", bool], None]) -> None:
@@ -116,20 +119,23 @@ class Connection:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether a task waits for the peer."""
+        """Whether a task is blocked sending to or receiving from the peer."""
         return self._waits > 0
 
     def is_usable(self) -> bool:
-        """Whether nothing has arrived on an idle connection, such as its end."""
+        """Return whether an idle connection can be reused, which requires that it has received neither data nor EOF."""
         return self._stream.idle()
 
     async def handshake(self) -> None:
-        """Raises Broken."""
+        """Perform the TLS handshake, if the connection uses TLS. Raises Broken if it fails."""
         with self._waiting():
             await self._stream.handshake()
 
     async def exchange(self, method: str, message: bytes, upload: Request | None = None) -> Reply:
-        """Send a message, and then the body of `upload`. Raises Broken, and what reading that body raises."""
+        """Send a request, followed by the body of `upload` if given, and return the reply.
+
+        Raises Broken if the connection fails, and any error from reading the body of `upload`.
+        """
         self.has_begun_body = False
         try:
             reply = await self._exchange(method, message, upload)
@@ -152,14 +158,15 @@ class Connection:
         return await self._upload(upload)
 
     async def _upload(self, request: Request) -> Reply:
-        """The origin may refuse at any time, so its response is read while the body is sent."""
+        """Send the request body and return the reply. The reply is read concurrently, because the origin may refuse at
+        any time."""
         outcome: list[Reply | Exception] = []
 
         async def send_body() -> None:
             try:
-                with suppress(Broken):  # the response says why, or its absence does
+                with suppress(Broken):  # reading the response reports this failure
                     await self._send_body(request)
-            except (TrilithError, OSError) as error:  # caused by the client
+            except (TrilithError, OSError) as error:  # reading the client's body failed
                 outcome.append(error)
                 nursery.cancel_scope.cancel()
 
@@ -195,7 +202,7 @@ class Connection:
         buffer = self.buffer
         while (end := buffer.find(b"\r\n\r\n")) < 0 and not _is_open_head(buffer):
             if len(buffer) > _HEAD_BYTES_MAX:
-                raise Broken(f"the head of a response has more than {_HEAD_BYTES_MAX} bytes")
+                raise Broken(f"the response headers have more than {_HEAD_BYTES_MAX} bytes")
             buffer += await self.receive()
         first, *lines = bytes(buffer[: end if end >= 0 else -2]).split(b"\r\n")
         del buffer[: end + 4 if end >= 0 else len(buffer)]
@@ -209,11 +216,11 @@ class Connection:
         elif reply.length is not None and reply.length <= BUFFERED_BYTES_MAX:
             await reply.read(BUFFERED_BYTES_MAX)
         elif reply.length is None and reply.fields.get("transfer-encoding") != "chunked":
-            raise Broken("a response has no length")
+            raise Broken("a response from the origin has neither a Content-Length nor chunked encoding")
         return reply
 
     async def receive_line(self) -> bytes:
-        """The next line of a head. Raises Broken."""
+        """Receive and return the next header line. Raises Broken if the line is too long or the connection fails."""
         while (end := self.buffer.find(b"\r\n")) < 0:
             if len(self.buffer) > _HEAD_BYTES_MAX:
                 raise Broken(f"a header of a response has more than {_HEAD_BYTES_MAX} bytes")
@@ -223,7 +230,8 @@ class Connection:
         return line
 
     async def receive(self, bytes_max: int = BUFFERED_BYTES_MAX) -> bytes:
-        """The next bytes after those in `buffer`. Raises Broken."""
+        """Receive more bytes from the socket, bypassing `buffer`. Raises Broken if the connection fails or is
+        closed."""
         with self._waiting():
             data = await self._stream.receive_some(bytes_max)
         if not data:
@@ -242,25 +250,26 @@ class Connection:
         try:
             yield
         except trio.BrokenResourceError as error:
-            raise Broken("it does not respond" if self._stream.closed else str(error)) from error
+            raise Broken("the host does not respond" if self._stream.closed else str(error)) from error
         except trio.Cancelled:
-            self._is_interrupted = True  # a part may have been sent
+            self._is_interrupted = True  # part of a message may already have been sent
             raise
         finally:
             self._waits -= 1
             self.active_at = trio.current_time()
 
     def end(self, *, is_complete: bool) -> None:
-        """End an exchange."""
+        """Finish the current request, and report to `on_end` whether the connection can be reused."""
         self._on_end(self, is_complete and self.has_sent_all and not self.buffer and not self._is_interrupted)
 
     def close(self) -> None:
-        """Close the socket. Tasks that wait for it get Broken."""
+        """Close the socket. Tasks that are waiting on it raise Broken."""
         self._stream.close()
 
 
 def _is_open_head(buffer: bytearray) -> bool:
-    """Whether these are whole lines of the head of a long response, which our server sends before it has all."""
+    """Return whether the buffer holds the first header lines of a long-running response, whose other headers come
+    later."""
     return buffer.endswith(b"\r\n") and b"\r\ntransfer-encoding: chunked\r\ndate: " in buffer.lower()
 
 

@@ -1,10 +1,10 @@
-"""The origin as an edge sees it: several hosts, any of which can serve any request.
+"""The edge's client for its origin, which consists of several hosts that can each serve any request.
 
-Requests go to the healthy hosts in turn. A read continues with the next host after a failure or a 503. A write does so
-only if it cannot have taken effect and its body is still unread.
+Requests go to the healthy hosts round-robin. After a failure or a 503, a read is retried on the next host. A write is
+retried only if it cannot have taken effect and its body has not been read yet.
 
-Each host gets a health check every few seconds. A host that sends no byte during a whole check is silent: its requests
-in progress are ended, and it gets none until it responds again.
+Each host gets a health check every few seconds. A host that sends no data during an entire check is considered silent.
+Its requests in progress are aborted, and it gets no new requests until it responds again.
 """
 
 import math
@@ -38,24 +38,24 @@ from cluster.ports import join_listen
 from cluster.rpc.streams import take_over
 
 CHECK_S = 2.0
-"""Interval of the health checks."""
+"""The interval between the health checks of each origin host."""
 
 SILENT_S = 5.0
 """How long a host may take to accept a connection, or to respond to a health check."""
 
 WAIT_S = 90.0
-"""The longest silence on a connection. The origin's own waits are shorter."""
+"""How long a request may wait for the origin without any progress. The origin's own timeouts are shorter."""
 
 _IDLE_S = 30.0
 """An idle connection is closed after this time, well before the origin closes it."""
 
 _IDLE_MAX = 64
-"""Idle connections to one host."""
+"""The maximum number of idle connections to one host."""
 
 _READS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 _HOP = frozenset({"connection", "keep-alive", "proxy-connection", "te", "upgrade"})
-"""Headers about the client's own connection (RFC 9110 7.6.1)."""
+"""The hop-by-hop headers, which apply only to the client's own connection (RFC 9110 7.6.1)."""
 
 _SIGNED = re.compile(r"SignedHeaders=([^,&\s]*)")
 
@@ -78,11 +78,11 @@ class Host:
         self.is_silent = False
 
     def url_at(self, name: str) -> str:
-        """The URL of the same port on another host."""
+        """Return a URL with this host's scheme and port, but a different host name."""
         return f"{'https' if self._tls else 'http'}://{join_listen(name, self._port)}"
 
     def maybe_idle(self) -> Connection | None:
-        """A connection that was used before."""
+        """Take a reusable idle connection from the pool, or return None if there is none."""
         while self._idle:
             connection = self._idle.pop()
             if connection.is_usable():
@@ -92,7 +92,7 @@ class Host:
         return None
 
     async def connect(self) -> Connection:
-        """A new connection. Raises Broken."""
+        """Open a new connection to this host. Raises Broken if that fails or times out."""
         with trio.move_on_after(SILENT_S):
             try:
                 stream = take_over(await trio.open_tcp_stream(self.name, self._port), self._tls, self.name)
@@ -107,7 +107,7 @@ class Host:
                 raise
             self._busy.add(connection)
             return connection
-        raise Broken(f"no connection within {SILENT_S:g} s")
+        raise Broken(f"connecting timed out after {SILENT_S:g} s")
 
     def _ended(self, connection: Connection, is_reusable: bool) -> None:
         self._busy.discard(connection)
@@ -118,7 +118,7 @@ class Host:
             connection.close()
 
     def note(self, failure: str) -> None:
-        """Record why the host has failed, or that it works."""
+        """Record why the host has failed, or that it is healthy if `failure` is empty. Logs each change of state."""
         if failure and not self.failure:
             _log.warning("origin_failed", origin=self.url, reason=failure)
         elif self.failure and not failure:
@@ -126,7 +126,7 @@ class Host:
         self.failure = failure
 
     async def watch(self) -> None:
-        """Check the host and close overdue connections, until `watching` or the task is cancelled."""
+        """Run health checks and close connections that have timed out, until `watching` or the task is cancelled."""
         with self.watching:
             await self._watch()
 
@@ -142,7 +142,7 @@ class Host:
                 if self.is_silent:
                     self.note(f"no response for {SILENT_S:g} s")
                 for connection in self._busy:
-                    # An upload that still moves may be what delays the check.
+                    # Active uploads get more time, because an upload may be what delays the health check.
                     patience_s = WAIT_S if not self.is_silent else SILENT_S if connection.has_begun_body else 0
                     if connection.is_waiting and now - connection.active_at >= patience_s:
                         connection.close()
@@ -160,13 +160,14 @@ class Host:
         except Broken as error:
             return str(error)
         reply.close()
-        return reply.fields.get("x-unhealthy", "it is unavailable") if reply.status == 503 else ""
+        return reply.fields.get("x-unhealthy", "the host is unavailable") if reply.status == 503 else ""
 
 
 class Upstream:
-    """Sends requests to the origin. `run` must be running. `refusal` says why the origin has last refused the edge.
+    """Sends requests to the origin. `run` must be running. `refusal` is the reason why the origin last refused the
+    edge.
 
-    The origin answers `open_paths` for everybody, without looking for an edge.
+    `open_paths` are the paths that the origin serves to anybody, without checking for an edge's credential.
     """
 
     def __init__(
@@ -187,13 +188,16 @@ class Upstream:
         self._turn = self._refused_at = 0
 
     async def run(self) -> None:
-        """Watch the hosts until cancelled."""
+        """Monitor the health of the origin's hosts until cancelled."""
         async with trio.open_nursery() as self._nursery:
             for host in self.hosts:
                 self._nursery.start_soon(host.watch)
 
     def learn(self, names: list[str]) -> None:
-        """Use these hosts of the cluster beside the given ones, if the edge reaches any host under such a name."""
+        """Update the list of hosts from the names that the origin reports. The configured URLs are always kept.
+
+        Does nothing if the token fixes the URLs, or if none of the names matches a host that the edge already uses.
+        """
         model = next((host for host in self.hosts if host.name in names), None)
         if model is None or self._is_fixed or self._nursery is None:
             return
@@ -202,14 +206,16 @@ class Upstream:
             host.watching.cancel()
         for name in set(names) - {host.name for host in self.hosts}:
             host = Host(model.url_at(name), self._tls)
-            host.failure = "it was not checked yet"
+            host.failure = "the host has not been checked yet"
             self.hosts.append(host)
             self._nursery.start_soon(host.watch)
 
     async def forward(self, request: Request, via: str) -> Reply:
-        """The origin's reply to a client's request, whatever its status. `via` is this edge's entry in Via.
+        """Forward a client's request, and return the origin's reply, whatever its status. `via` is this edge's Via
+        entry.
 
-        Raises Unavailable (OriginUnreachable, EdgeRefused), OutcomeUnknown, and what reading the request's body raises.
+        Raises Unavailable (OriginUnreachable, EdgeRefused), OutcomeUnknown, and any error from reading the request's
+        body.
         """
         headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
         for name in _HOP.intersection(headers):
@@ -227,20 +233,26 @@ class Upstream:
         return await self._send(request.method, target, headers, upload=upload, is_read=request.method in _READS)
 
     async def call(self, name: str, message: bytes, *, wait_s: float = WAIT_S) -> bytes:
-        """The result of a call that is safe to repeat. Raises as `stream`."""
+        """Make an idempotent edge call, and return its complete result.
+
+        Raises the error that the origin returns, or Unavailable (OriginUnreachable, EdgeRefused).
+        """
         with trio.move_on_after(wait_s):
             async with self.stream(name, message) as pieces:
                 result = bytearray()
                 async for piece in pieces:
                     result += piece
                     if len(result) > MESSAGE_BYTES_MAX:
-                        raise Broken(f"the result of {name} has more than {MESSAGE_BYTES_MAX} bytes")
+                        raise Broken(f"the result of the edge call {name} has more than {MESSAGE_BYTES_MAX} bytes")
                 return bytes(result)
-        raise unreachable(f"no result of {name} within {wait_s:g} s")
+        raise unreachable(f"the origin did not answer the call {name} within {wait_s:g} s")
 
     @asynccontextmanager
     async def stream(self, name: str, message: bytes) -> AsyncIterator[AsyncGenerator[bytes]]:
-        """The result of a call in pieces. Raises its error, or Unavailable (OriginUnreachable, EdgeRefused)."""
+        """Make an edge call, and yield an iterator over the pieces of its result.
+
+        Raises the error that the origin returns, or Unavailable (OriginUnreachable, EdgeRefused).
+        """
         headers = {CALL: name, "content-length": str(len(message))}
         with closing(await self._send("POST", CALL_PATH + name.encode(), headers, message, is_read=True)) as reply:
             if reply.status >= 300:
@@ -286,7 +298,8 @@ class Upstream:
     async def _attempt(
         self, host: Host, method: str, message: bytes, upload: Request | None, *, is_read: bool
     ) -> Reply | None:
-        """None if the request may go to another host."""
+        """Send a request to one host and return the reply. Returns None after a failure that is safe to retry on
+        another host."""
         idle = host.maybe_idle()
         while True:
             connection = None
@@ -295,23 +308,27 @@ class Upstream:
                 return await connection.exchange(method, message, upload)
             except Broken as error:
                 if connection is not None and not is_read and (connection.has_sent_all or not _needs_body(upload)):
-                    text = "the edge lost its connection to the origin before the response"
+                    text = "the edge lost its connection to the origin before it received a response"
                     raise OutcomeUnknown("OriginUnreachable", text) from error
                 if connection is not None and connection.has_begun_body:
                     raise unreachable(f"{host.url}: {error}") from error
                 if idle is None or host.is_silent:
                     host.note(str(error))
                     return None
-                idle = None  # the host may have closed the idle connection at this moment
+                idle = None  # retry on a new connection: the host may have just closed the idle one
 
     def _admitted(self, reply: Reply, turn: int) -> Reply:
-        """A decision without the mark was made with the edge's address, by a process that does not know edges."""
+        """Check that the origin treated the request as coming from an edge, and return the reply.
+
+        Raises Unavailable (EdgeRefused) otherwise. A process without edge support omits the body header, and has
+        authorized the request with the edge's address instead of the client's.
+        """
         if BODY in reply.fields:
-            if turn > self._refused_at:  # a request from before the refusal may be answered after it
+            if turn > self._refused_at:  # ignores late replies to requests sent before the refusal
                 self.refusal = ""
             return reply
         if reply.fields.get("x-error-code") == "InvalidEdgeToken":
-            refusal = "the origin does not accept the token of this edge; `trilith edge add` makes a new one"
+            refusal = "the origin does not accept the token of this edge; create a new one with `trilith edge add`"
         elif reply.status < 400 or reply.status == 403:
             refusal = "the origin does not support edges; upgrade all of its hosts"
         else:
@@ -324,7 +341,8 @@ class Upstream:
 
 
 def unreachable(reason: str) -> Unavailable:
-    """The error for a failed connection. Clients do not see the reason, because it has the origin's addresses."""
+    """Return the error for an unreachable origin. Clients do not see the reason, because it contains the origin's
+    addresses."""
     return Unavailable("OriginUnreachable", "the edge cannot reach its origin", detail={"reason": reason})
 
 
@@ -334,7 +352,8 @@ def _signed_headers(request: Request) -> list[str]:
 
 
 def _needs_body(upload: Request | None) -> bool:
-    """Whether a write has no effect without its whole body. A delete or a copy may ignore a body."""
+    """Return whether a write can only take effect once its entire body is sent. A delete or a copy may ignore its
+    body."""
     return upload is not None and upload.method == "PUT" and not any("copy-source" in name for name in upload.headers)
 
 

@@ -1,1 +1,1 @@
-"""Administration as MinIO's users know it: the API of `mc admin`, and MinIO's configuration variables."""
+"""MinIO-compatible administration: the API behind `mc admin`, and MinIO's configuration variables."""

@@ -1,1 +1,1 @@
-"""Sends the backlogs of replicated buckets to their targets. The steward runs it."""
+"""Bucket replication: sends the backlogs of replicated buckets to their targets. It runs in the steward."""

@@ -1,10 +1,11 @@
-"""Finds out what a target can do, before any data depends on it.
+"""Tests which features a replication target supports, before any data depends on them.
 
-No trial creates an object, because the target's key may not delete a version, and its bucket may lock each one. A trial
-begins an upload and aborts it, or sends a byte with a wrong MD5. It uses a key near the one in question, since the
-permissions may be limited to a prefix.
+These trials never create an object, because the target's access key may not be allowed to delete versions, and its
+bucket may lock each version. Instead, a trial starts an upload and aborts it, or sends one byte with a wrong MD5. It
+uses an object key with the same prefix as the real one, since the permissions may be limited to a prefix.
 
-Each `lack_of_` function returns why the target lacks a feature, or an empty text. It raises other errors of the target.
+Each trial function for a feature returns why the target lacks it, or an empty string. It raises all other errors of the
+target.
 """
 
 import hashlib
@@ -32,11 +33,11 @@ from metaraft.protocol.encryption import EncryptionMode
 from metaraft.protocol.targets import Target
 
 LACK_S = 30.0
-"""How long a lack is remembered. The operator may remove it at the target meanwhile."""
+"""How long the result that a target lacks a feature is cached. It expires because the operator may fix the target."""
 
 NAME = "trilith-test"
 BYTE = b"t"
-"""The end of the key, and the content, of each trial."""
+"""The suffix of the object key (above) and the content that each trial uses."""
 
 ODD_KEYS = {
     "a leading slash": (re.compile(r"^/"), "/{}"),
@@ -44,19 +45,19 @@ ODD_KEYS = {
     "a folder . or ..": (re.compile(r"(^|/)\.\.?(/|$)"), "{}/./a"),
     "a backslash": (re.compile(r"\\"), "{}\\a"),
 }
-"""What stores on file systems change in a key: how to recognize it, and an example."""
+"""The patterns in object keys that stores on file systems may alter, each with a regex to detect it and an example."""
 
 _SHIELD_S = 10.0
-"""How long a cancel waits for the beginning or the abort of an upload."""
+"""How long the start or the abort of a trial upload is shielded from cancellation."""
 
 _PLAIN = re.compile(r"(?:[\w=-][\w .=-]*/?)*")
-_MERGES = "it stores such a key under another name"
+_MERGES = "the store saves such a key under a different name"
 _WRONG_MD5 = md5_header(bytes(16))
 _BAD_DIGEST = ("BadDigest", "InvalidDigest")
 
 
 class Upload(NamedTuple):
-    """An upload of a trial, with the key and the headers that the target has responded with."""
+    """A multipart upload started by a trial, with the object key and the headers that the target returned."""
 
     path: str
     upload_id: str
@@ -65,19 +66,21 @@ class Upload(NamedTuple):
 
 
 def is_unsupported(error: TrilithError) -> bool:
-    """Whether an error may mean that the store does not know a header or a request."""
+    """Return whether an error may mean that the store does not support a header or a request."""
     is_other = error.code in (*_BAD_DIGEST, "ExpiredToken", "InvalidToken", "RequestTimeout")
     return status_of(error) in ("400", "405", "501") and not is_other
 
 
 def loss_refused(target: Target, loss: str, reason: str) -> Refused:
-    """The error for a version that would lose one of `LOSSES`."""
+    """Return the error for a version whose replica would lose a property in `LOSSES`, such as its tags."""
     command = f"trilith target set {target.name} --allow-loss {','.join((*target.losses, loss))}"
-    return Refused("TargetLacks", f"the target does not keep the {loss} ({reason}); `{command}` accepts that")
+    return Refused(
+        "TargetLacks", f"the target does not keep the {loss} ({reason}); to replicate anyway, run `{command}`"
+    )
 
 
 def key_near(key: str) -> str:
-    """A key for trials, which begins as this one does and has nothing odd."""
+    """Return an object key for trials that shares a prefix with `key` and contains no unusual characters."""
     plain = _PLAIN.match(key.removesuffix(NAME)[:200])
     return (plain[0] if plain else "") + NAME
 
@@ -85,7 +88,8 @@ def key_near(key: str) -> str:
 async def remembered[*A](
     lack_of: Callable[[Remote, str, *A], Awaitable[str]], remote: Remote, key: str, *arguments: *A
 ) -> str:
-    """The result of a trial near a key, which all transfers to the target share."""
+    """Run a trial with an object key similar to `key`, or return its cached result. All transfers to the target share
+    it."""
     trial = remote.trials[lack_of, arguments]
     async with trial.lock:
         if trio.current_time() >= trial.until:
@@ -97,32 +101,39 @@ async def remembered[*A](
 async def keeps[*A](
     loss: str, lack_of: Callable[[Remote, str, *A], Awaitable[str]], remote: Remote, key: str, *arguments: *A
 ) -> bool:
-    """Whether to send one of `LOSSES`. Raises Refused (TargetLacks) for a loss that the operator has not allowed."""
+    """Return whether the target preserves a property in `LOSSES`, such as tags, so that the property should be sent.
+
+    Raises Refused (TargetLacks) if it does not and the operator has not allowed that loss.
+    """
     is_allowed = loss in remote.target.losses
-    if remote.is_trilith and not is_allowed:  # it refuses what it cannot keep
+    if remote.is_trilith and not is_allowed:  # a Trilith target refuses what it cannot preserve
         return True
     try:
         lack = await remembered(lack_of, remote, key, *arguments)
     except Refused as error:
         if status_of(error) != "403" or loss == "encryption":
             raise
-        return True  # a policy may deny the trial alone, and the replica is compared afterwards
+        return True  # a policy may deny only the trial; the replica is compared after the write
     if lack and not is_allowed:
         raise loss_refused(remote.target, loss, lack)
     return not lack
 
 
 async def check_key(remote: Remote, key: str) -> None:
-    """Raises Refused (TargetLacks) if a request for this key would be refused, or would hit another key's replica."""
+    """Check that the target can store this object key unchanged.
+
+    Raises Refused (TargetLacks) if the target would refuse the key, or would confuse it with another key's replica.
+    """
     for oddity, (pattern, _) in () if remote.is_trilith else ODD_KEYS.items():
         if pattern.search(key) and (lack := await remembered(lack_of_key, remote, key, oddity)):
             advice = "rename the object, and delete the versions of this key"
-            raise Refused("TargetLacks", f"the target does not keep a key with {oddity} ({lack}); {advice}")
+            raise Refused("TargetLacks", f"the target cannot store an object key with {oddity} ({lack}); {advice}")
 
 
 async def lack_of_key(remote: Remote, key: str, oddity: str) -> str:
-    """For one of `ODD_KEYS`."""
-    # SeaweedFS resolves dots and backslashes as well, but its response shows only that it merges slashes.
+    """Return why the target cannot store object keys with one of the `ODD_KEYS` patterns, or an empty string if it
+    can."""
+    # SeaweedFS also normalizes dots and backslashes, but its response reveals only that it merges slashes.
     if oddity != "two slashes" and await remembered(lack_of_key, remote, key, "two slashes") == _MERGES:
         return _MERGES
     odd = ODD_KEYS[oddity][1].format(key)
@@ -134,29 +145,36 @@ async def lack_of_key(remote: Remote, key: str, oddity: str) -> str:
 
 
 async def lack_of_encryption(remote: Remote, key: str, mode: EncryptionMode, kms_key: str) -> str:
-    """A store that encrypts says so, in its response to the beginning of an upload or to a part."""
-    if remote.is_trilith and not kms_key:  # it always can, and a trial would create its key `default`
+    """Return why the target cannot encrypt in this mode, or an empty string if it can.
+
+    A store that encrypts confirms this in its response to the start of an upload or to a part.
+    """
+    if remote.is_trilith and not kms_key:  # always supported; a trial would create the key `default`
         return ""
     headers = {SSE: ALGORITHMS[mode]} | ({KEY_ID: kms_key} if kms_key else {})
     lack = ""
-    for _ in range(2):  # SeaweedFS without a KMS always responds with 500, but any store may do so once
+    for _ in range(2):  # retry a 500 once: it is permanent on SeaweedFS without a KMS, but may be transient
         try:
             async with trial_upload(remote, key, headers) as upload:
                 shown = (await _put_byte(remote, upload)).get(SSE) or upload.headers.get(SSE)
         except TrilithError as error:
             if status_of(error) != "500":
                 return _refusal(error)
-            lack = f"it fails: {reason_of(error)}"
+            lack = f"the store returns an error: {reason_of(error)}"
         else:
-            return "" if shown in (ALGORITHMS[mode], ALGORITHMS["kms"]) else f"it ignores SSE-{mode.upper()}"
+            return "" if shown in (ALGORITHMS[mode], ALGORITHMS["kms"]) else f"the store ignores SSE-{mode.upper()}"
     return lack
 
 
 async def lack_of_tags(remote: Remote, key: str) -> str:
-    """Some stores refuse the header. Others ignore it, and refuse to show tags."""
+    """Return why the target cannot store tags, or an empty string if it can.
+
+    Some stores refuse the tagging header. Others ignore the header, and refuse requests to read tags.
+    """
     try:
         async with trial_upload(remote, key, {"x-amz-tagging": f"{NAME}=1"}) as upload:
-            # For a missing key SeaweedFS responds with 500, or searches for 12 s unless the request names a version.
+            # For a missing key, SeaweedFS responds with 500, or searches for 12 s unless the request specifies a
+            # version.
             show = partial(_maybe_document, remote, upload.path)
             try:
                 await show({"tagging": "", "versionId": "null"}, "403", "404", "500")
@@ -168,8 +186,12 @@ async def lack_of_tags(remote: Remote, key: str) -> str:
 
 
 async def lack_of_lock(remote: Remote, key: str) -> str:
-    """The bucket's setting decides. A key that may not read it begins an upload with a legal hold."""
-    disabled = "its bucket has no object lock"
+    """Return why the target cannot lock objects, or an empty string if it can.
+
+    The bucket's Object Lock configuration decides. If the access key may not read it, the trial starts an upload with a
+    legal hold.
+    """
+    disabled = "the target's bucket has no object lock"
     try:
         found = await _maybe_document(remote, path_of(remote.target.bucket), {"object-lock": ""}, "403")
         if found is not None:
@@ -181,7 +203,8 @@ async def lack_of_lock(remote: Remote, key: str) -> str:
 
 
 async def lack_of_parts(remote: Remote, key: str) -> str:
-    """The upload is not completed."""
+    """Return why the target cannot accept multipart uploads, or an empty string if it can. The trial upload is
+    aborted."""
     try:
         async with trial_upload(remote, key, {}) as upload:
             await _put_byte(remote, upload)
@@ -191,7 +214,10 @@ async def lack_of_parts(remote: Remote, key: str) -> str:
 
 
 async def lack_of_redirect(remote: Remote, key: str) -> str:
-    """Only a refusal shows. The comparison of a replica finds a store that ignores the header."""
+    """Return why the target refuses the website redirect header, or an empty string if it accepts the header.
+
+    A store that silently ignores the header is detected later, when the replica is compared.
+    """
     try:
         async with trial_upload(remote, key, {REDIRECT: "/"}):
             return ""
@@ -200,8 +226,10 @@ async def lack_of_redirect(remote: Remote, key: str) -> str:
 
 
 async def refusal_of_put(remote: Remote, key: str, headers: dict[str, str]) -> Refused | None:
-    """How the target refuses a PUT of `BYTE` with these headers and a wrong MD5. None if it does not verify MD5s, so
-    that such a request would create an object."""
+    """Send a one-byte PUT with these headers and a wrong MD5, and return the error with which the target refuses it.
+
+    Returns None if the target does not verify MD5s, in which case such a request would create an object.
+    """
     async with trial_upload(remote, key, {}) as upload:
         with suppress_refused(*_BAD_DIGEST):
             await _put_byte(remote, upload, _WRONG_MD5)
@@ -216,8 +244,10 @@ async def refusal_of_put(remote: Remote, key: str, headers: dict[str, str]) -> R
 
 
 async def guards_new_keys(remote: Remote, key: str) -> bool:
-    """Whether the target enforces If-None-Match, which shows only on a `key` that exists. That key gets a request only
-    after the target has refused the same wrong MD5 for another key."""
+    """Return whether the target enforces If-None-Match. This can only be tested on a `key` that exists at the target.
+
+    To protect that object, it gets a request only after the target has refused the same wrong MD5 for another key.
+    """
     condition, path = {"if-none-match": "*"}, path_of(remote.target.bucket, key)
     try:
         error = await refusal_of_put(remote, key_near(key), condition)
@@ -229,28 +259,28 @@ async def guards_new_keys(remote: Remote, key: str) -> bool:
 
 
 async def lack_of_header(remote: Remote, key: str, name: str, value: str) -> str:
-    """For an optional header of PUT."""
+    """Return why the target does not support an optional PUT header, or an empty string if it does."""
     if (error := await refusal_of_put(remote, key, {name: value})) is None:
-        return "it does not verify an MD5"
+        return "the store does not verify Content-MD5"
     return _refusal(error) if is_unsupported(error) else ""
 
 
 @asynccontextmanager
 async def trial_upload(remote: Remote, key: str, headers: dict[str, str]) -> AsyncIterator[Upload]:
-    """An upload that is aborted at the end of the block, also after a cancel."""
+    """Yield a new multipart upload at the target, and abort it when the block exits, even on cancellation."""
     path = path_of(remote.target.bucket, key)
 
     def begin(client: S3Client) -> Upload:
         response = _begin(client, path, headers)
         found = xml.parse(response.body(), "InitiateMultipartUploadResult")
         if not (upload_id := found.value("UploadId")):
-            raise Refused("BadAnswer", "the target has given an upload no id")
+            raise Refused("BadAnswer", "the target did not return an id for a new multipart upload")
         return Upload(path, upload_id, found.value("Key") or key, response.headers)
 
-    with trio.move_on_after(_SHIELD_S, shield=True) as scope:  # without its id, the upload could not be aborted
+    with trio.move_on_after(_SHIELD_S, shield=True) as scope:  # shielded: aborting needs the upload's id
         upload = await remote.run(begin)
     if scope.cancelled_caught:
-        raise Unavailable("TargetFailed", f"the target has not begun an upload within {_SHIELD_S:.0f} s")
+        raise Unavailable("TargetFailed", f"the target did not start a multipart upload within {_SHIELD_S:.0f} s")
     try:
         yield upload
     finally:
@@ -258,14 +288,15 @@ async def trial_upload(remote: Remote, key: str, headers: dict[str, str]) -> Asy
 
 
 async def _put_byte(remote: Remote, upload: Upload, md5: dict[str, str] | None = None) -> Message:
-    """Send `BYTE` as a part."""
+    """Upload a single byte as part 1 of a trial upload, and return the response headers."""
     headers = md5 or md5_header(hashlib.md5(BYTE, usedforsecurity=False).digest())
     query = {"partNumber": "1", "uploadId": upload.upload_id}
     return await remote.run(lambda client: _put(client, upload.path, query, headers))
 
 
 def _begin(client: S3Client, path: str, headers: dict[str, str]) -> Response:
-    """A bucket's policy may deny each write that does not ask for encryption."""
+    """Start a multipart upload. After a 403, retry with encryption, because a bucket policy may deny unencrypted
+    writes."""
     try:
         return client.call("POST", path, query={"uploads": ""}, headers=headers)
     except Refused as error:
@@ -298,7 +329,7 @@ async def _maybe_document(remote: Remote, path: str, query: dict[str, str], *sta
 
 
 def _refusal(error: TrilithError) -> str:
-    """The lack that an error means. Raises any other error."""
+    """Return the text for an error which means that a feature is unsupported. Re-raises any other error."""
     if not is_unsupported(error):
         raise error
-    return f"it refuses: {reason_of(error)[:200]}"
+    return f"the store refuses the request: {reason_of(error)[:200]}"

@@ -1,4 +1,4 @@
-"""Lets many tasks share one commit."""
+"""Batches the items of many tasks into one commit."""
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -9,7 +9,8 @@ from cluster.errors import OutcomeUnknown, TrilithError
 
 SIZE = 48
 WAIT_S = 0.1
-"""A batch is committed when it has `SIZE` items, or when no item was added for that long."""
+"""How long a batch waits for another item before it is committed. A batch with `SIZE` items is committed
+immediately."""
 
 
 @dataclass(slots=True)
@@ -21,14 +22,14 @@ class _Batch[T]:
 
 
 class Batches[T]:
-    """Collects items for `commit`. The task that adds the first item of a batch makes the call."""
+    """Collects items into batches for `commit`. The task that adds the first item of a batch commits that batch."""
 
     def __init__(self, commit: Callable[[tuple[T, ...]], Awaitable[object]]) -> None:
         self._commit = commit
         self._open = _Batch[T]()
 
     async def add(self, item: T) -> None:
-        """Return when the item is committed. Raises the error of its batch."""
+        """Add an item, and return once its batch is committed. Raises the batch's error if the commit fails."""
         if len(self._open.items) == SIZE or self._open.timer.cancel_called or self._open.ended.is_set():
             self._open = _Batch()
         batch = self._open

@@ -18,7 +18,8 @@ _making_context = threading.Lock()
 
 
 class TargetClient(S3Client):
-    """Calls the bucket of a target. Each path is a `path_of` that bucket, also for a target with a virtual host."""
+    """An S3 client for a target's bucket. Paths always include the bucket, even if the target uses virtual-host
+    addressing."""
 
     def __init__(self, target: Target, destination: Destination) -> None:
         url = destination.url.replace("://", f"://{target.bucket}.", 1) if target.virtual_host else destination.url
@@ -29,18 +30,21 @@ class TargetClient(S3Client):
         self._proxy = proxy_for(url)
 
     def call(self, method: str, path: str, **options: Any) -> Response:
-        """As `Client.call`."""
+        """Send a request like `Client.call`, but remove the bucket from the path if the target uses virtual-host
+        addressing."""
         if self._target.virtual_host:
             path = path.removeprefix(path_of(self._target.bucket)) or "/"
         return super().call(method, path, **options)
 
     def tls_context(self) -> ssl.SSLContext:
-        """All connections to a target share one context, because reading the system's authorities is slow."""
+        """Return the TLS context that all connections to this target share, because loading the system's CAs is
+        slow."""
         with _making_context:
             return _context(self._destination, self._target.revision)
 
 
 @lru_cache(TARGETS_MAX)
 def _context(destination: Destination, _revision: int) -> ssl.SSLContext:
-    """Each change of a target reads the system's authorities again."""
+    """Return a cached TLS context. The target's revision is part of the cache key, so each change reloads the system's
+    CAs."""
     return tls_context(destination.ca, destination.certificate)

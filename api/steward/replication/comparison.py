@@ -1,4 +1,4 @@
-"""Compares what a target shows of a replica with its version. The content is not read."""
+"""Compares the metadata of a replica at the target with its source version. The content is not read."""
 
 import time
 from contextlib import suppress
@@ -23,8 +23,11 @@ _TAG_COUNT = "x-amz-tagging-count"
 
 
 async def differences(remote: Remote, key: str, version: Version, which: str, shown: Message) -> list[str]:
-    """In which of `size` and `LOSSES` the replica `which` differs, without the losses that the operator allows. `shown`
-    is the response to its HEAD. A replica may have more protection than its version."""
+    """Return the properties (`size` and those in `LOSSES`) in which a replica differs from its source version.
+
+    `which` is the replica's version id, and `shown` is the response to its HEAD. Losses that the operator allows are
+    omitted. A replica may have stronger encryption or a stronger lock than its source version.
+    """
     losses, mode = remote.target.losses, None if version.encryption is None else version.encryption.mode
     is_equal = {
         "size": shown.get("content-length") in (None, str(version.size)),
@@ -37,7 +40,8 @@ async def differences(remote: Remote, key: str, version: Version, which: str, sh
 
 
 def changed_headers(version: Version, shown: Message) -> list[str]:
-    """The headers and the user metadata of a version that a response lacks, or has with another value."""
+    """Return the names of a version's headers and user metadata that are missing or different in the replica's
+    headers."""
     wanted = {"content-type": version.content_type, **version.headers}
     wanted |= {METADATA + name: value for name, value in version.user_metadata.items()}
     wanted.pop(ORIGIN, None)
@@ -46,7 +50,7 @@ def changed_headers(version: Version, shown: Message) -> list[str]:
 
 
 async def tags_of(remote: Remote, key: str, which: str) -> dict[str, str] | None:
-    """The tags of a replica, or None if the target's key may not read them."""
+    """Return the tags of a replica, or None if the target's access key may not read them."""
     query = {"tagging": ""} | remote.version_query(which)
     try:
         found = await remote.run(lambda client: client.document(path_of(remote.target.bucket, key), query))
@@ -63,24 +67,25 @@ async def tags_of(remote: Remote, key: str, which: str) -> dict[str, str] | None
 async def _has_tags(remote: Remote, key: str, version: Version, which: str, shown: Message) -> bool:
     if not version.tags:
         return shown.get(_TAG_COUNT, "0") == "0"
-    if (tags := await tags_of(remote, key, which)) is None:  # S3 then hides their number too
+    if (tags := await tags_of(remote, key, which)) is None:  # in that case S3 also hides the tag count
         return shown.get(_TAG_COUNT) in (None, str(len(version.tags)))
     return tags == version.tags
 
 
 def covers(present: Lock, wanted: Lock) -> bool:
-    """Whether the lock of a replica needs no change."""
+    """Return whether a replica's lock already satisfies the source version's lock, and so needs no change."""
     if wanted.hold not in (None, bool(present.hold)):
         return False
     there, here = present.retention, lasting_lock(wanted, time.time() * 1000).retention
     if here is None or there is None:
         return here is None
-    # Some stores keep whole seconds.
+    # Compare in seconds, because some stores drop the milliseconds.
     return there.mode in (here.mode, "COMPLIANCE") and there.until_ms // 1000 >= here.until_ms // 1000
 
 
 def plain_text(value: str) -> str:
-    """A value without what stores change in its spelling: the encoding (UTF-8 or RFC 2047) and spaces."""
+    """Normalize a header value for comparison: decode UTF-8 or RFC 2047 and remove white space, since stores alter
+    both."""
     with suppress(HeaderParseError, LookupError, UnicodeError):
         value = str(make_header(decode_header(value))) if "=?" in value else value
     with suppress(UnicodeError):

@@ -1,4 +1,4 @@
-"""The headers and parts with which a version is sent, so that its replica equals it. Pure."""
+"""Computes the headers and parts to send for a version, so that its replica is identical. Does no I/O."""
 
 import math
 import re
@@ -21,13 +21,13 @@ from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Versi
 from metaraft.protocol.replication import Route
 
 ORIGIN = f"{METADATA}trilith-origin"
-"""Has the origin of a replica in another store."""
+"""The user metadata header that records a replica's origin (its source version) in a store other than Trilith."""
 
 EQUAL_PART_BYTES = 64 * MIB
-"""The least size of the parts of an object that is cut again."""
+"""The minimum part size when an object has to be split again into equal parts."""
 
 _METADATA_BYTES_MAX = 2 * KIB
-"""S3's limit for user metadata. MinIO also counts the prefix of each name."""
+"""S3's size limit for user metadata. MinIO also counts the prefix of each name towards this limit."""
 
 _ORIGIN_BYTES_MAX = 67
 
@@ -36,7 +36,8 @@ _MD5 = re.compile(r"[0-9a-f]{32}")
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """The bytes of one request: a whole object (`number` 0) or a part. `md5` is None if it must be computed."""
+    """The byte range that one request uploads: an entire object (`number` 0) or a part. `md5` is None if it must be
+    computed."""
 
     number: int
     span: Span
@@ -45,7 +46,10 @@ class Piece:
 
 
 def pieces_of(version: Version, heads: Sequence[PartHead], part_bytes_min: int = PART_BYTES_MIN) -> list[Piece]:
-    """The parts of a version as they are, so that the ETag stays, unless S3 does not allow their sizes."""
+    """Return the pieces in which to upload a version.
+
+    The original parts are kept so that the ETag stays the same, unless S3 does not allow their sizes.
+    """
     shows_md5 = version.encryption is None or version.encryption.mode == "s3"
     if not heads and version.size <= SINGLE_BYTES_MAX:
         is_md5 = shows_md5 and not version.has_given_etag and _MD5.fullmatch(version.etag)
@@ -63,8 +67,10 @@ def pieces_of(version: Version, heads: Sequence[PartHead], part_bytes_min: int =
 
 
 def equal_pieces(pieces: list[Piece]) -> list[Piece]:
-    """Parts as every store accepts them: numbered without a gap, and of one size except for a smaller last one. These
-    are the given ones if possible."""
+    """Return parts that every store accepts: numbered consecutively, and of equal size except for a smaller last part.
+
+    Returns the given list itself if it already qualifies.
+    """
     size = pieces[-1].span.stop
     like_first = _cut(size, max(pieces[0].span.stop, PART_BYTES_MIN))
     if [(one.number, one.span) for one in pieces] == [(one.number, one.span) for one in like_first]:
@@ -78,20 +84,23 @@ def _cut(size: int, part_bytes: int) -> list[Piece]:
 
 
 def has_room_for_origin(version: Version) -> bool:
-    """Whether the user metadata of a version stays within the limit of other stores if it gets `ORIGIN`."""
+    """Return whether a version's user metadata stays within S3's size limit if the `ORIGIN` header is added."""
     sizes = {name: len(value) for name, value in object_headers(version) if name.startswith(METADATA)}
     return sum(len(name) + size for name, size in (sizes | {ORIGIN: _ORIGIN_BYTES_MAX}).items()) <= _METADATA_BYTES_MAX
 
 
 def plain_description(key: str, version: Version) -> tuple[str, ...] | None:
-    """The content type and the names of the user metadata of a version that has nothing else that a store could drop.
-    Some stores make a folder of a key that ends in a slash."""
+    """Return the content type and the user metadata names of a simple version, or None if the version is not simple.
+
+    A version is simple if it has nothing else that a store could drop. A key that ends in a slash is not simple,
+    because some stores turn it into a folder.
+    """
     is_plain = not (version.headers or version.tags or version.lock or version.encryption or key.endswith("/"))
     return (version.content_type, *version.user_metadata) if is_plain and key.isprintable() else None
 
 
 def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm | None:
-    """The first of the version's checksums that the target can verify and keep."""
+    """Return the first of the version's checksum algorithms that the target can verify and store, or None."""
     for algorithm, checksum in version.checksums.items():
         types = DIGESTS[algorithm].types if pieces and pieces[0].number else ("FULL_OBJECT",)
         if algorithm in HEADERS and checksum.type in types and all(algorithm in piece.checksums for piece in pieces):
@@ -100,14 +109,16 @@ def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm
 
 
 def object_description(version: Version, route: Route, now_ms: float, *, raw: bool) -> dict[str, str]:
-    """The headers that give a replica the metadata, tags, lock and encryption of a version. With `raw`, user metadata
-    is sent whole, and in UTF-8 as it is stored."""
+    """Return the request headers that give a replica the metadata, tags, lock and encryption of a version.
+
+    With `raw`, all user metadata is sent, in UTF-8 exactly as it is stored.
+    """
     shown = dict(object_headers(version))
     shown.pop("x-amz-tagging-count", None)
     if raw:
         shown |= {METADATA + name: value for name, value in version.user_metadata.items()}
     else:
-        shown.pop(SNOWBALL, None)  # MinIO would unpack the replica over other keys
+        shown.pop(SNOWBALL, None)  # MinIO would extract the replica as an archive, overwriting other keys
     shown.pop(ORIGIN, None)
     headers = dict(forwarded_header(name, value.encode().decode("latin-1")) for name, value in shown.items())
     if version.tags:

@@ -1,4 +1,4 @@
-"""Runs all trials on a target, for `trilith target test` and for new replication rules."""
+"""Runs all feature trials on a target, for `trilith target test` and for new replication rules."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import closing
@@ -21,10 +21,10 @@ from metaraft.protocol.replication import Route
 from metaraft.protocol.targets import Target
 
 EXAMINATION_S = 60.0
-"""The time for all trials. It is less than a command waits for a response."""
+"""The time limit for all trials of a target. It is shorter than the command's timeout for the response."""
 
 RULE_S = 10.0
-"""The same for a new rule, whose request waits meanwhile."""
+"""The time limit for the trials when a replication rule is added, since the request waits for them."""
 
 _LOSS_OF = {"tags": "tags", "SSE-S3": "encryption", "SSE-KMS": "encryption", "lock": "lock"}
 
@@ -32,14 +32,17 @@ _LOSS_OF = {"tags": "tags", "SSE-S3": "encryption", "SSE-KMS": "encryption", "lo
 async def examine(
     target: Target, destination: Destination, route: Route | None = None, limit_s: float = EXAMINATION_S
 ) -> Examined:
-    """What the target can do, for the keys of a route. Raises Refused or Unavailable if it cannot be written to."""
+    """Test which features a target supports for the object keys of a route.
+
+    Raises Refused or Unavailable if the target cannot be written to.
+    """
     route = route or Route(target.name)
     key, found, warnings = abilities.key_near(route.prefix), dict[str, Ability](), list[str]()
     with closing(Remote(target, destination)) as remote, trio.move_on_after(limit_s):
         await remote.probe()
         warnings += filter(None, [await _versioning_warning(remote)])
         if remote.is_trilith and not remote.keeps_originals:
-            warnings.append(f"replicas get new version ids and dates there, because {remote.why_no_originals}")
+            warnings.append(f"replicas get new version ids and dates at the target, because {remote.why_no_originals}")
         try:
             async with abilities.trial_upload(remote, key, {}):
                 found["write"] = Ability("write", True)
@@ -48,15 +51,22 @@ async def examine(
         if not remote.has_litter:
             await _try_all(remote, key, route.kms_key, found)
     if not found:
-        raise Unavailable("TargetFailed", f"the target has not responded within {limit_s:.0f} s")
+        raise Unavailable("TargetFailed", f"the target did not respond within {limit_s:.0f} s")
     if remote.has_litter:
-        warnings.insert(0, f"an upload of {key!r} stays there; the key may lack the right s3:AbortMultipartUpload")
+        warnings.insert(
+            0,
+            f"a test upload of {key!r} remains at the target; its access key may lack the permission "
+            "s3:AbortMultipartUpload",
+        )
     return Examined([*found.values()], "; ".join(warnings))
 
 
 async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: Route) -> list[str]:
-    """Warnings about the target of a new rule. Raises Refused (TargetLacks) if it lacks what the bucket's settings give
-    to objects, unless the operator allows that loss."""
+    """Test the target of a new replication rule, and return warnings about it.
+
+    Raises Refused (TargetLacks) if the target does not support the bucket's default encryption or its Object Lock,
+    unless the operator allows that loss.
+    """
     try:
         found = await examine(target, destination_of(target, sealer), route, RULE_S)
     except TrilithError as error:
@@ -68,12 +78,16 @@ async def check_route(sealer: Sealer, bucket: Bucket, target: Target, route: Rou
         if is_needed.get(one.name):
             raise abilities.loss_refused(target, _LOSS_OF[one.name], one.note)
     names = ", ".join(one.name for one in lacking if one.name not in ("lock", "conditions"))
-    lacks = f"the target {target.name} lacks {names}, so versions with these fail; see `trilith target test`"
+    lacks = (
+        f"the target {target.name} does not support {names}, so versions that need these fail to replicate; "
+        "see `trilith target test`"
+    )
     return [*filter(None, (names and lacks, found.warning))]
 
 
 async def _try_all(remote: Remote, key: str, kms_key: str, found: dict[str, Ability]) -> None:
-    """Enter each result in `found` at once, so that a cancel leaves those that are known."""
+    """Run all trials concurrently. Each result goes into `found` immediately, so that a cancellation keeps the finished
+    ones."""
     trials: dict[str, Callable[[Remote, str], Awaitable[str | None]]] = {
         "parts": abilities.lack_of_parts,
         "tags": abilities.lack_of_tags,
@@ -83,7 +97,7 @@ async def _try_all(remote: Remote, key: str, kms_key: str, found: dict[str, Abil
         "conditions": _lack_of_conditions,
         "odd keys": _lack_of_keys,
     }
-    found |= {name: Ability(name, None, "it has not responded in time") for name in trials}
+    found |= {name: Ability(name, None, "the store did not respond in time") for name in trials}
 
     async def run(name: str) -> None:
         try:
@@ -91,7 +105,7 @@ async def _try_all(remote: Remote, key: str, kms_key: str, found: dict[str, Abil
         except TrilithError as error:
             found[name] = Ability(name, False if status_of(error) == "403" else None, reason_of(error))
         else:
-            unseen = Ability(name, None, "it accepts them, and may ignore them")
+            unseen = Ability(name, None, "the store accepts the conditions, but may ignore them")
             found[name] = unseen if lack is None else Ability(name, not lack, lack)
 
     async with trio.open_nursery() as nursery:
@@ -100,17 +114,21 @@ async def _try_all(remote: Remote, key: str, kms_key: str, found: dict[str, Abil
 
 
 async def _lack_of_conditions(remote: Remote, key: str) -> str | None:
-    """None if the response does not tell. MinIO, for one, enforces a condition only on an object that exists."""
+    """Return why the target lacks conditional writes, an empty string if it has them, or None if the trial is
+    inconclusive.
+
+    MinIO, for example, enforces a condition only on an object that exists.
+    """
     error = await abilities.refusal_of_put(remote, key, {"if-match": f'"{NAME}"'})
     if error is not None and abilities.is_unsupported(error):
-        return f"it refuses: {reason_of(error)}"
+        return f"the store refuses the request: {reason_of(error)}"
     return "" if remote.is_trilith or (error is not None and status_of(error) in ("404", "412")) else None
 
 
 async def _lack_of_keys(remote: Remote, key: str) -> str:
     oddities = () if remote.is_trilith else ODD_KEYS
     lacking = [one for one in oddities if await abilities.remembered(abilities.lack_of_key, remote, key, one)]
-    return f"it changes or refuses a key with {', '.join(lacking)}" if lacking else ""
+    return f"the store changes or refuses a key with {', '.join(lacking)}" if lacking else ""
 
 
 async def _versioning_warning(remote: Remote) -> str:

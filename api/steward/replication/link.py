@@ -1,11 +1,11 @@
-"""Works off one steward's slices of a link's backlog: keys in parallel, and the versions of each key in order.
+"""Sends one steward's share of a link's backlog: different keys in parallel, and the versions of each key in order.
 
-After an error the target is probed. If it cannot be used, all these keys wait, and no version counts as failed.
-Otherwise only that key is held back, and is retried with backoff.
+A link connects one bucket to one target. After an error, the target is probed. If the target is unusable, all keys
+wait, and no version counts as failed. Otherwise only the affected key is held back, and is retried with backoff.
 
-While existing versions are copied, the keys that clients change have passes and connections of their own.
+While existing versions are being copied, the keys that clients change have separate "express" passes and connections.
 
-A version is sent by rules and a target that were read after the version entered the backlog.
+A version is always sent with rules and target settings that were read after the version entered the backlog.
 """
 
 import dataclasses
@@ -43,29 +43,32 @@ from metaraft.protocol.queries.targets import GetTarget
 from metaraft.protocol.replication import VERIFYING_LEVEL, Delivery, Link, Route, Waiting, route_of
 
 PROBE_S_MAX = 10.0
-"""The longest backoff for a target that cannot be used, and how often a busy one is checked."""
+"""The maximum backoff for probing an unusable target, and also the probe interval while a link has a backlog."""
 
 IDLE_PROBE_S = 60.0
 """How often the target of a link without a backlog is checked."""
 
 RETRY_S_MAX = 60.0
-"""The longest backoff for keys that have failed."""
+"""The maximum backoff for retrying a key that has failed."""
 
 _FRESH_S = 5.0
-"""A version that has waited longer for a connection is read again, because it may have been deleted."""
+"""The longest wait for a connection after which a version is sent without checking that it still exists."""
 
 _RECHECK_S = 2.0
-"""How long a steward that stops waits to report a request that may be late."""
+"""How long a stopping steward tries to record that a key needs a recheck because its request may arrive late."""
 
 _OVERTAKEN = ("NoSuchVersion", "NoSuchBucket", "NoSuchTarget", "LinkChanged", "NoSlices")
-"""Something was deleted or changed during a step, or the feature level was raised."""
+"""Error codes that are not logged, because they only mean that something was deleted or changed during a step, or that
+the feature level was raised."""
 
 _log = get_logger("steward")
 
 
 class LinkSender:
-    """Sends the backlog of a link, checks its target, and runs its verifications. `open_remote` gives the target, and
-    may raise a TrilithError."""
+    """Sends the backlog of a link, probes its target, and runs its verifications.
+
+    `open_remote` returns the client for the target, and may raise a TrilithError.
+    """
 
     def __init__(self, cluster: Cluster, link: Link, open_remote: Callable[[], Remote]) -> None:
         self._cluster = cluster
@@ -75,9 +78,9 @@ class LinkSender:
         self._is_usable = False
         self._routes: tuple[Route, ...] = ()
         self._level = 0
-        self._checked_turn = 0  # the routes and the target were read after a version with this turn
+        self._checked_turn = 0  # highest backlog `turn` seen before the routes and the target were last read
         self._busy: dict[str, trio.CancelScope] = {}
-        self._queued: set[str] = set()  # busy keys that wait for a connection behind existing versions
+        self._queued: set[str] = set()  # keys that wait for a connection behind the copy of existing versions
         self._notes = Batches[NoteDelivery](lambda notes: cluster.meta.commit(NoteDeliveries(notes, cluster.epoch)))
         self._retries = Retries(Backoff(cluster.timings.reconnect_s, RETRY_S_MAX))
         self._checked_at, self._failed_checks = -math.inf, 0
@@ -85,9 +88,9 @@ class LinkSender:
         self._is_repairing = False
 
     async def run(self, next_poll: Callable[[], Awaitable[Link]]) -> None:
-        """Work until cancelled. `next_poll` returns the link when the steward has read it again."""
+        """Replicate until cancelled. `next_poll` waits for the steward's next poll, and returns the updated link."""
         async with trio.open_nursery() as nursery:
-            with suppress(TrilithError):  # saves a new link one poll; the loop repeats the step, and logs its error
+            with suppress(TrilithError):  # avoids waiting for the first poll; the loop retries and logs errors
                 await self._watch(self._link)
             nursery.start_soon(self._repeat, self._watch, next_poll)
             nursery.start_soon(self._repeat, self._verify, next_poll)
@@ -108,17 +111,20 @@ class LinkSender:
     def _backoff_s(self, failures: int) -> float:
         return Backoff(self._cluster.timings.reconnect_s, PROBE_S_MAX).after(failures)
 
-    # ---- the target
+    # ---- checking the target
 
     async def _watch(self, link: Link) -> None:
-        """Check the target when that is due or asked for. A request is done when no stored failure can be outdated."""
+        """Check the target if a check is due or the operator has requested one.
+
+        A requested check is marked as answered only when none of the stored failures can be outdated.
+        """
         pause_s = PROBE_S_MAX if link.waiting else IDLE_PROBE_S
         if not self._is_usable:
             pause_s = self._backoff_s(self._failed_checks)
         if link.asked > self._asked or trio.current_time() >= self._checked_at + pause_s:
             await self._check(link)
         if link.asked > self._asked:
-            # The failure of a key that must not be uploaded yet stands.
+            # A key that may not be uploaded again yet still counts as failing.
             self._asked, self._has_failed_since = link.asked, not self._retries.hasten(trio.current_time())
         still_fails = (link.failed > 0 and self._has_failed_since) or not self._is_usable
         if link.asked and (still_fails or (not link.failed and self._cluster.share.slices & ~link.answered)):
@@ -126,7 +132,10 @@ class LinkSender:
             await self._cluster.meta.commit(checked)
 
     async def _check(self, link: Link) -> None:
-        """A target that was restored or set up again works, but lacks the replica that it got last."""
+        """Probe the target, and check that it still has the last replica that was sent.
+
+        A target that was restored or recreated responds normally, but has lost that replica.
+        """
         if is_usable := await self._probe():
             await self._read_settings(self._open_remote(), self._checked_turn)
             if self._cluster.tends(link) and await self._has_lost(link):
@@ -139,13 +148,13 @@ class LinkSender:
         if not key or (found := await self._cluster.find(link.bucket, key, Which(revision))) is None:
             return False
         replica = Replica(self._cluster, self._open_remote(), link.link_id, key, found)
-        with suppress(TrilithError):  # one key that cannot be read must not stop the link
+        with suppress(TrilithError):  # a single unreadable key must not stop the link
             is_gone = replica.delivery.state == "completed" and await replica.find() is None
             return is_gone and await replica.is_kept() and await replica.is_unchanged()
         return False
 
     async def _probe(self) -> bool:
-        """Whether the target can be used. Records each change of the reason why not."""
+        """Return whether the target is usable, and record the link's error whenever it changes."""
         try:
             await self._open_remote().probe()
             error = ""
@@ -166,10 +175,13 @@ class LinkSender:
         if link.is_verifying and self._is_usable and self._cluster.tends(link):
             await Verifier(self._cluster, self._open_remote(), link, self._probe).run()
 
-    # ---- the backlog
+    # ---- sending the backlog
 
     async def _pass(self, nursery: trio.Nursery, link: Link, *, express: bool) -> None:
-        """Start a task for each key that has none. A pass does not wait for them, so a large object delays no other."""
+        """Go through the backlog once, and start a task for each due key that has none.
+
+        The pass does not wait for these tasks, so a large object does not delay other objects.
+        """
         if not link.waiting:
             self._retries.clear()
             return
@@ -182,11 +194,11 @@ class LinkSender:
             if not (page := found.waiting) and not found.skipped:
                 break
             start = (found.skipped or page[-1].key) + "\x01"
-            if not page:  # the backlogs of other stewards must not occupy the leader
+            if not page:  # throttle: skipping other stewards' keys must not overload the leader
                 await trio.sleep(SLEEP_PER_STEP * (trio.current_time() - began) / share.fraction)
                 continue
             await self._read_settings(remote, max(self._checked_turn, *(waiting.turn for waiting in page)))
-            if any(waiting.error for waiting in page):  # a backlog of failed keys must not occupy the leader
+            if any(waiting.error for waiting in page):  # throttle: rereading failed keys must not overload the leader
                 await trio.sleep((trio.current_time() - began) / share.fraction)
             for waiting in page:
                 if express and waiting.key in self._queued:
@@ -200,22 +212,26 @@ class LinkSender:
         return is_free and self._retries.is_due(waiting, trio.current_time(), with_others=with_others)
 
     async def _read_settings(self, remote: Remote, turn: int) -> None:
-        """Read the routes and check the target, for the versions up to a `turn` that the backlog has shown.
+        """Reload the link's routes and confirm that the target is unchanged, for all backlog entries up to `turn`.
 
-        Raises Refused (LinkChanged) if `remote` is outdated. The steward replaces this sender at its next poll.
+        Raises Refused (LinkChanged) if `remote` is outdated. The steward then replaces this sender at its next poll.
         """
         found = await self._cluster.meta.read(GetReplication(self._link.bucket))
         if (await self._cluster.meta.read(GetTarget(self._link.target))).targets != (remote.target,):
             raise Refused("LinkChanged", f"the target {self._link.target!r} has been changed")
         self._cluster, self._level = dataclasses.replace(self._cluster, ancestors=found.ancestors), found.level
-        if turn >= self._checked_turn:  # another key's task may have read newer routes meanwhile
+        if turn >= self._checked_turn:  # another task may have loaded newer routes in the meantime
             routes = () if found.rules is None else found.rules.routes
             if routes != self._routes:
                 self._retries.clear()
             self._checked_turn, self._routes = turn, routes
 
     async def _start_key(self, nursery: trio.Nursery, remote: Remote, waiting: Waiting, express: bool) -> None:
-        """Does not yield while there is room. Keys would otherwise end as fast as they begin, and fill no batch."""
+        """Acquire a concurrency permit, and start the task that sends a key.
+
+        This avoids a checkpoint if a permit is free. Otherwise keys would finish as fast as they start, and never fill
+        a commit batch.
+        """
         room = remote.express_slots if express else remote.window
         try:
             room.acquire_nowait()
@@ -225,7 +241,7 @@ class LinkSender:
 
     async def _send_key(self, remote: Remote, waiting: Waiting, express: bool, room: trio.Semaphore) -> None:
         try:
-            if self._is_due(waiting, with_others=True):  # the other pass may have taken the key meanwhile
+            if self._is_due(waiting, with_others=True):  # the other pass may have started this key in the meantime
                 with trio.CancelScope() as self._busy[waiting.key]:
                     await self._send_versions(remote, waiting, express)
                     del self._busy[waiting.key]
@@ -244,7 +260,7 @@ class LinkSender:
             self._log_failure(error)
 
     async def _send(self, remote: Remote, waiting: Waiting, express: bool) -> bool:
-        """Send a version and record the result. Returns whether the key may have more to send."""
+        """Send one version and record the result. Returns whether the key may have more versions to send."""
         if waiting.turn > self._checked_turn:
             await self._read_settings(remote, waiting.turn)
         cluster, link, key = self._cluster, self._link, waiting.key
@@ -279,7 +295,8 @@ class LinkSender:
 
     @asynccontextmanager
     async def _slot(self, remote: Remote, key: str) -> AsyncIterator[None]:
-        """Until the key has its slot, the express pass may take it over."""
+        """Hold one of the target's connection permits for a key. While the key waits for it, the express pass may take
+        the key over."""
         self._queued.add(key)
         async with remote.slots:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -287,7 +304,11 @@ class LinkSender:
             yield
 
     async def _note_result(self, waiting: Waiting, delivery: Delivery, express: bool) -> None:
-        """Waits for a batch only while more keys are in progress than can be sent, so that no connection is idle."""
+        """Commit the result of a delivery.
+
+        The commit is batched only while more keys are in progress than there are connections, so that no connection is
+        idle.
+        """
         if self._level < ORIGINALS_LEVEL:
             delivery = replace(delivery, revision=0)
         if len(self._busy) > PARALLEL and not express and self._level >= NoteDeliveries.level_min:
@@ -300,17 +321,24 @@ class LinkSender:
         await self._cluster.meta.commit(NoteDelivery(*version, delivery, error, self._cluster.epoch, is_missing))
 
     async def _note_progress(self, waiting: Waiting, delivery: Delivery) -> None:
-        """An attempt that has not ended leaves the error of the one before."""
+        """Record the progress of an unfinished attempt. The state and the error of the previous attempt are kept."""
         await self._note(waiting, replace(delivery, state="failed" if waiting.failed else "pending"), waiting.error)
 
     async def _note_missing(self, waiting: Waiting) -> None:
-        """Below level 4 the version is sent with its first origin, so it arrives only if no later one has."""
+        """Record that a version's replica is missing at the target, so that the version is sent again.
+
+        Below level 4, the version is sent with its first origin, so the target accepts it only if no later version has
+        arrived.
+        """
         sends_anew = self._level >= VERIFYING_LEVEL
         delivery = Delivery(self._link.link_id, "superseded" if sends_anew else "pending")
         await self._note(waiting, delivery, is_missing=sends_anew)
 
     async def _note_failure(self, waiting: Waiting, delivery: Delivery, error: TrilithError, uploads: int) -> None:
-        """Only an error that a retry is unlikely to cure makes a version FAILED."""
+        """Record a failed attempt, unless the entire target is unusable.
+
+        The version is marked FAILED only if a retry is unlikely to succeed.
+        """
         if await self._probe():
             lasts = self._retries.note_failure(waiting, trio.current_time(), uploads=uploads)
             has_failed = lasts or waiting.failed or isinstance(error, Refused | Corrupt)
@@ -319,8 +347,11 @@ class LinkSender:
             self._has_failed_since |= has_failed
 
     async def _recheck(self, key: str) -> None:
-        """Another steward may have sent newer versions before this one's request arrived, and not every store refuses
-        such a request. The next steward then sends the newest version again."""
+        """Mark a key for a recheck, so that the next steward sends its newest version again.
+
+        An interrupted request may reach the target after another steward has sent newer versions, and not every store
+        refuses such a late request.
+        """
         with trio.move_on_after(_RECHECK_S, shield=True), suppress(TrilithError):
             await self._cluster.meta.commit(RecheckKey(self._link.link_id, key))
 
@@ -331,8 +362,10 @@ class LinkSender:
 
 
 def _still_waits(waiting: Waiting, delivery: Delivery | None) -> bool:
-    """Whether a version is as the backlog has listed it. One that is to be sent again may have to follow an older
-    one."""
+    """Return whether a version still needs to be sent as its backlog entry says.
+
+    A version that was queued again since then may have to wait until an older version is sent.
+    """
     if delivery is None or delivery.state in ("completed", "superseded"):
         return False
     return delivery.origin is None or delivery.origin.revision <= waiting.turn

@@ -1,7 +1,8 @@
-"""Finds the replica of a version at a target, and tells how the target's current object relates to that version.
+"""Finds the replica of a version at a target, and determines how the target's current object relates to that version.
 
-A replica has the origin of its version: in another Trilith as a header, in any other store as user metadata. The origin
-names the cluster in which the version was written, so it stays the same in a cluster that is restored from a backup.
+A replica carries the origin of its version: as a header in another Trilith, and as user metadata in any other store.
+The origin identifies the cluster in which the version was written, so it stays the same after the cluster is restored
+from a backup.
 """
 
 from email.message import Message
@@ -27,16 +28,17 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import Delivery, VersionOrigin
 
 _PAGES_MAX = 100
-"""Pages of one key's versions that are searched for a replica."""
+"""The maximum number of listing pages of one key's versions that are searched for a replica."""
 
 _CLOCKS_MS = 2000
-"""By how much a Last-Modified at another site may seem too early: it has whole seconds, and clocks differ."""
+"""The tolerance for a Last-Modified date from another site, which has a resolution of one second and a different
+clock."""
 
 
 class Replica:
     """The replica that the version `found` of `key` has, or should have, at the target of a link.
 
-    Its methods raise the errors of the target and of the metadata.
+    The methods raise the errors of the target and of the metadata client.
     """
 
     def __init__(self, cluster: Cluster, remote: Remote, link: int, key: str, found: ObjectFound) -> None:
@@ -54,18 +56,20 @@ class Replica:
         self.origin = found.version.origin if self._may_have_original else replace(own, source=self._source(writer))
 
     async def head(self, which: str = "", headers: dict[str, str] | None = None) -> Message | None:
-        """The headers of a version at the target, or of the current one. None if there is none."""
+        """Return the headers of a version at the target (by default the current version), or None if it does not
+        exist."""
         try:
             return await self._remote.request("HEAD", self.path, self._remote.version_query(which), headers)
         except Refused as error:
             if status_of(error) in ("404", "405") or (
                 status_of(error) == "400" and which not in ("", NULL)
-            ):  # another store's id
+            ):  # the version id is from a different store
                 return None
             raise
 
     async def find(self, headers: dict[str, str] | None = None) -> Message | None:
-        """The headers of the replica. If its id is not known, it is found only while it is current."""
+        """Return the headers of the replica, or None. If its version id is unknown, it is found only while it is
+        current."""
         known = self.delivery.version_id
         if not known and (shown := await self.original(headers)) is not None:
             return shown
@@ -77,7 +81,10 @@ class Replica:
         return None
 
     async def search(self, headers: dict[str, str] | None = None) -> Message | None:
-        """The headers of the replica among all versions of the key at the target. Raises Refused (TooManyVersions)."""
+        """Search all versions of the key at the target for the replica, and return its headers or None.
+
+        Raises Refused (TooManyVersions) if the listing is too long.
+        """
         version, bucket = self.found.version, path_of(self._remote.target.bucket)
         query = {"versions": "", "prefix": self.key, "encoding-type": "url"}
         for _ in range(_PAGES_MAX):
@@ -100,20 +107,24 @@ class Replica:
         raise Refused("TooManyVersions", f"the target lists over {_PAGES_MAX} pages of versions for this key")
 
     async def original(self, headers: dict[str, str] | None = None) -> Message | None:
-        """The headers of the original, if the version is itself a replica of a version that the target has."""
+        """Return the headers of the original at the target, if this version was itself replicated from there. Otherwise
+        None."""
         if not self._may_have_original:
             return None
         shown = await self.head(f"{self.origin.revision:016x}", (headers or {}) | {REVISION: "true"})
         return shown if shown is not None and self.is_in(shown) else None
 
     def has_origin(self, shown: Message) -> bool:
-        """Whether an object at the target names this version. The source does not count, because a restore by a release
-        of level 3 has changed it."""
+        """Return whether an object at the target carries this version's origin.
+
+        The origin's `source` field is ignored, because a restore by a release of level 3 changed it.
+        """
         origin = self._origin_in(shown)
         return origin is not None and replace(origin, source=self.origin.source) == self.origin
 
     def is_in(self, shown: Message) -> bool:
-        """Whether an object at the target is the replica, or the original of a version that came from there."""
+        """Return whether an object at the target is this version's replica, or the original that this version was
+        copied from."""
         if self.has_origin(shown):
             return True
         version, which = self.found.version, id_in(shown)
@@ -121,26 +132,33 @@ class Replica:
         has_etag = shown.get("etag") == f'"{version.etag}"'
         has_date = _date_ms(shown) // 1000 == version.created_ms // 1000
         if self._remote.is_trilith and which == id_of(version) and has_size and has_etag and has_date:
-            return True  # also if both sites have imported the version
+            return True  # also covers a version that both sites have imported
         if self._may_have_original:
             has_own_etag = _revision(shown) == self.origin.revision and version.encryption is not None
             return has_size and (has_etag or has_own_etag) and _date_ms(shown) <= self.origin.order_ms
-        lacks_origin = self._origin_header not in shown and not self._remote.is_trilith  # it may have had no room
+        lacks_origin = self._origin_header not in shown and not self._remote.is_trilith  # the header may not have fit
         may_be_current = self.found.current and (has_etag or not has_room_for_origin(version))
-        if which == NULL:  # Garage names a version in its response to a write, but not to a HEAD
+        if which == NULL:  # Garage returns a version id for a write, but not for a HEAD
             return lacks_origin and bool(self.delivery.version_id) and may_be_current
         return lacks_origin and which == self.delivery.version_id
 
     def is_followed_by(self, shown: Message) -> bool:
-        """Whether an object at the target is the replica of a later version. A version from a backup yields to every
-        later replica, because several clusters may have continued from that backup."""
+        """Return whether an object at the target is the replica of a later version.
+
+        For a version from a backup, later replicas from any source count, because several clusters may have been
+        restored from that backup.
+        """
         origin = self._origin_in(shown)
         is_comparable = origin is not None and (self._is_from_backup or origin.source == self.origin.source)
         return origin is not None and is_comparable and origin.follows(self.origin)
 
     async def would_destroy(self, current: Message) -> bool:
-        """Whether a write would destroy an object that was written after this cluster's backup. One without
-        an origin may be such an object, unless it is older than the version or has its content."""
+        """Return whether a write would destroy an object that was written after the backup this cluster was restored
+        from.
+
+        An object without an origin is assumed to be such an object, unless it is older than the version or has the same
+        content.
+        """
         if (origin := self._origin_in(current)) is None:
             is_other = current.get("etag") != f'"{self.found.version.etag}"' and not self._remote.is_trilith
             is_newer = self._is_from_backup and is_other and self._may_be_later(current)
@@ -154,7 +172,7 @@ class Replica:
         )
 
     async def is_ahead(self, current: Message | None) -> bool:
-        """Whether the target's current object is newer than all versions that the key has here."""
+        """Return whether the target's current object is newer than all versions of the key in this cluster."""
         newest = None if current is None else await self.newest()
         if current is None or newest is None or newest.is_in(current):
             return False
@@ -165,19 +183,21 @@ class Replica:
         )
 
     async def newest(self) -> "Replica | None":
-        """The replica of the key's newest version."""
+        """Return the Replica for the key's newest version in this cluster, or None if the key has no versions."""
         found = await self._cluster.find(self.found.bucket.name, self.key)
         return None if found is None else Replica(self._cluster, self._remote, self.delivery.link, self.key, found)
 
     async def is_kept(self) -> bool:
-        """Whether the target can have the replica. One without versioning has only the current versions."""
+        """Return whether the target can be expected to have this replica. A target without versioning keeps only
+        current versions."""
         return self.found.current or (
             (self.delivery.version_id != NULL or (self.found.version.null and self._remote.keeps_originals))
             and await keeps_versions(self._remote, default=bool(self.delivery.version_id))
         )
 
     async def is_unchanged(self) -> bool:
-        """Whether the version is still as it was found, so that what the target has shown since applies to it."""
+        """Reread the version and return whether it is unchanged, in which case the target's responses still apply to
+        it."""
         version = self.found.version
         again = await self._cluster.find(
             self.found.bucket.name, self.key, Which(None if version.null else version.revision)
@@ -185,7 +205,10 @@ class Replica:
         return again is not None and (again.version, again.current) == (version, self.found.current)
 
     def _may_be_later(self, shown: Message) -> bool:
-        """For an object without an origin. Where the dates are too close, the revision of an original decides."""
+        """Return whether an object without an origin may be newer than this version.
+
+        If the dates are too close to tell, the revision of the original decides.
+        """
         precedes_original = self._may_have_original and 0 < _revision(shown) < self.origin.revision
         return _date_ms(shown) + (0 if precedes_original else _CLOCKS_MS) > self.origin.order_ms
 
@@ -193,13 +216,17 @@ class Replica:
         return maybe_origin(shown.get(self._origin_header, ""))
 
     def _source(self, cluster_id: str) -> str:
-        """In another store the source names the key too, because copies there inherit the origin."""
+        """Return the `source` field of an origin, a hash of the cluster and the bucket.
+
+        For stores other than Trilith the hash includes the key, because a copy of an object there inherits the origin.
+        """
         bucket, key = self.found.bucket, "" if self._remote.is_trilith else self.key
         return blake3(f"{cluster_id}/{bucket.bucket_id}/{bucket.created_ms}/{key}".encode()).hexdigest(16)
 
 
 async def keeps_versions(remote: Remote, *, default: bool) -> bool:
-    """Whether the target's bucket has versioning enabled, or the `default` if the key may not read that."""
+    """Return whether the target's bucket has versioning enabled, or `default` if the access key may not read that
+    setting."""
     try:
         found = await remote.run(lambda client: client.document(path_of(remote.target.bucket), {"versioning": ""}))
     except Refused as error:
@@ -208,12 +235,12 @@ async def keeps_versions(remote: Remote, *, default: bool) -> bool:
 
 
 def id_in(shown: Message) -> str:
-    """The id of the version that a response shows."""
+    """Return the version id in the headers of a response."""
     return shown.get("x-amz-version-id", NULL)
 
 
 def stated_revision(shown: Message) -> int:
-    """The revision that a Trilith states for a version with an original, or 0."""
+    """Return the revision that a Trilith target reports for a replica that keeps its original version id, or 0."""
     text = shown.get(REVISION, "")
     return int(text) if text.isascii() and text.isdecimal() and len(text) < 20 else 0
 

@@ -1,4 +1,4 @@
-"""Decides when a version that has failed is tried again. Pure."""
+"""Decides when a version that failed to replicate is retried. Does no I/O."""
 
 import math
 from dataclasses import dataclass
@@ -7,14 +7,16 @@ from cluster.backoff import Backoff
 from metaraft.protocol.replication import Waiting
 
 KEYS_MAX = 10_000
-"""Keys of a link that have a backoff of their own. Additional keys share one."""
+"""The maximum number of keys per link with their own backoff. All other failed keys share one backoff."""
 
 _UPLOAD_PAUSES = (1 / 12, 1.0, 9.0)
-"""The pauses after uploads that were in vain, which repeat, in multiples of the longest backoff. If that is a minute,
-no version is uploaded more than three times in ten minutes."""
+"""The repeating sequence of pauses after wasted uploads, in multiples of the maximum backoff.
+
+With a maximum backoff of one minute, no version is uploaded more than three times in ten minutes.
+"""
 
 _SHARED_PAUSE = 5.0
-"""The pause of the keys that share a backoff, in the same unit."""
+"""The pause for the keys that share one backoff, in multiples of the maximum backoff."""
 
 
 @dataclass(slots=True)
@@ -24,11 +26,12 @@ class _Failures:
     due_at: float = 0.0
     attempts: int = 0
     uploads: int = 0
-    uploaded_at: tuple[float, ...] = (-math.inf,) * len(_UPLOAD_PAUSES)  # the latest ones
+    uploaded_at: tuple[float, ...] = (-math.inf,) * len(_UPLOAD_PAUSES)  # times of the most recent uploads
 
 
 class Retries:
-    """The failures of one link. `others_at` is the time to retry the failed keys that have no backoff of their own."""
+    """The retry schedule for the failed keys of one link. `others_at` is the retry time for keys without their own
+    backoff."""
 
     def __init__(self, backoff: Backoff) -> None:
         self.others_at = -math.inf
@@ -40,12 +43,16 @@ class Retries:
         return (with_others or not waiting.error) if failures is None else now >= failures.due_at
 
     def note_failure(self, waiting: Waiting, now: float, *, uploads: int) -> bool:
-        """Returns whether the version has failed for so long or so often that the cause is unlikely to pass."""
+        """Record a failed attempt and schedule the retry.
+
+        Returns whether the version has failed for so long or so often that the cause is probably permanent.
+        """
         longest_s = self._backoff.longest_s
         if waiting.key not in self._keys and len(self._keys) >= KEYS_MAX:
             self.others_at = now + _SHARED_PAUSE * longest_s
             return bool(waiting.error)
-        earlier = len(_UPLOAD_PAUSES) - 1 if waiting.failed else 0  # a previous steward may have made them
+        # Assumes that a previous steward already uploaded it.
+        earlier = len(_UPLOAD_PAUSES) - 1 if waiting.failed else 0
         failures = self._keys[waiting.key] = self._of(waiting) or _Failures(waiting.revision, now, uploads=earlier)
         failures.attempts += 1
         pause_s = self._backoff.after(failures.attempts)
@@ -61,13 +68,16 @@ class Retries:
         self._keys.pop(key, None)
 
     def hasten(self, now: float) -> bool:
-        """Make the keys due that may be uploaded again, and return whether all are. Their next pauses stay as long."""
+        """Make each key due as soon as the limit on repeated uploads allows, and return whether all keys are due now.
+
+        The backoff for their later failures is not reset.
+        """
         for failures in self._keys.values():
             failures.due_at = self._allowed_at(failures)
         return now >= self.others_at and all(now >= failures.due_at for failures in self._keys.values())
 
     def clear(self) -> None:
-        """Forget the failures, which makes all keys due."""
+        """Forget all failures, which makes all keys due."""
         self.others_at = -math.inf
         self._keys.clear()
 

@@ -1,4 +1,4 @@
-"""The cluster whose buckets are replicated."""
+"""The source side of replication: the cluster whose buckets are replicated."""
 
 from dataclasses import dataclass
 
@@ -18,7 +18,7 @@ _STEWARD = Principal("", "root", "steward")
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """This cluster, as the steward of one share sees it."""
+    """The source cluster of replication, as accessed by the steward that owns `share` of the background work."""
 
     cluster_id: str
     meta: MetaCalls
@@ -32,18 +32,19 @@ class Cluster:
         return self.share.epoch
 
     def tends(self, link: Link) -> bool:
-        """Whether this steward does the work of a link that concerns no single key, such as its verification."""
+        """Return whether this steward is responsible for a link's work that is not tied to a key, such as its
+        verification."""
         return self.share.has(link.link_id % SLICES)
 
     def new_call(self) -> Call:
         return Call(_STEWARD, self.meta.deadline(), "")
 
     def id_at(self, revision: int) -> str:
-        """The id that the cluster had at a revision. A restore changes the id."""
+        """Return the id that the cluster had at a revision. A restore changes the id."""
         return next((one.cluster_id for one in self.ancestors if revision <= one.revision), self.cluster_id)
 
     async def find(self, bucket: str, key: str, which: Which | None = None) -> ObjectFound | None:
-        """A version or a delete marker, by default the newest of its key. None if there is none."""
+        """Return a version or a delete marker (by default the key's newest), or None if it does not exist."""
         with suppress_refused("NoSuchKey", "NoSuchVersion"):
             return await self.meta.read(GetObject(bucket, key, which=which))
         return None

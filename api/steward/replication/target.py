@@ -1,7 +1,7 @@
 """The connections to one S3 target, and its bandwidth limit.
 
-Requests go through the blocking `S3Client`, each in a thread. A cancelled request is interrupted, and is never begun
-afterwards.
+Each request runs the blocking `S3Client` in a thread. A cancelled request is interrupted, and is guaranteed not to
+start later.
 """
 
 import io
@@ -31,48 +31,52 @@ from cluster.tasks import open_tasks
 from metaraft.protocol.targets import Target
 
 PARALLEL = 16
-"""Keys that are sent to one target at once (300 small objects a second across 50 ms)."""
+"""The maximum number of keys sent to one target concurrently (300 small objects a second at a round trip of 50 ms)."""
 
 WINDOW = 128
-"""Keys in progress for one target. Most wait for a connection, or for their batch of commits."""
+"""The maximum number of keys in progress for one target. Most of them wait for a connection or for a batched commit."""
 
 PARTS_PARALLEL = 8
-"""Parts that are sent to one target at once, besides one for each key."""
+"""The maximum number of parts sent to one target concurrently, in addition to one part for each key."""
 
 RETRY_AFTER_S_MAX = 600.0
-"""The longest pause that a target can ask for."""
+"""The longest pause that a target can request with Retry-After."""
 
 SILENCE_S = 30.0
-"""The longest silence on a connection."""
+"""The timeout for a connection to the target on which no data moves."""
 
 RESPONSE_BYTES_MAX = 4 * MIB
-"""The longest response is a list of 1,000 parts, with some 300 KB."""
+"""The maximum size of a response from the target. The longest expected one is a list of 1,000 parts, about 300 KB."""
 
 ID_CHARACTERS_MAX = 1024
-"""The id of a version or an upload at the target, which is stored with the version. S3's limit for a version's id."""
+"""The maximum length of a target's version id or upload id, which is stored with the version. It is S3's limit for
+version ids."""
 
 _IDLE_S = 4.0
-"""An older idle connection is not used, because many servers close theirs after 5 s."""
+"""The maximum idle time of a connection that is reused, because many servers close idle connections after 5 s."""
 
 _WHOLE_BYTES_MAX = 256 * KIB
-"""A body up to this size is read before its request, which saves the pipe to the client's thread."""
+"""The maximum size of a body that is read into memory before its request, which avoids the pipe to the client's
+thread."""
 
 _THROTTLED = ("SlowDown", "Http503", "ServiceUnavailable")
 
 _REASONS = {
-    "301": "it is in another region",
+    "301": "the bucket is in another region",
     "400": "the region may be wrong, or the session token may have expired",
-    "403": "the key is wrong or has expired, or lacks the right s3:ListBucket",
-    "404": "it does not exist",
+    "403": "the access key is wrong or has expired, or lacks the permission s3:ListBucket",
+    "404": "the bucket does not exist",
 }
 
 type Body = AbstractAsyncContextManager[AsyncIterator[Buffer]]
 
 
 def checked_id(text: str) -> str:
-    """An id that the target has given. Raises Unavailable (BadAnswer) if it cannot be one."""
+    """Check the length of a version or upload id from the target, and return the id. Raises Unavailable (BadAnswer)."""
     if len(text) > ID_CHARACTERS_MAX:
-        raise Unavailable("BadAnswer", f"the target has given an id of more than {ID_CHARACTERS_MAX} characters")
+        raise Unavailable(
+            "BadAnswer", f"the target returned a version or upload id of more than {ID_CHARACTERS_MAX} characters"
+        )
     return text
 
 
@@ -95,8 +99,8 @@ class _Client(TargetClient):
 
 
 class _Pipe:
-    """The body of a request: a task writes it, and the client's thread reads it. The task has yet to write
-    `left_bytes`."""
+    """Passes a request body from a trio task to the client's thread. `left_bytes` is how much the task has yet to
+    write."""
 
     def __init__(self, size: int) -> None:
         self.left_bytes = size
@@ -112,7 +116,7 @@ class _Pipe:
 
 @dataclass(slots=True)
 class Trial:
-    """The result of a trial of `api.steward.replication.abilities`, which is valid `until` a time."""
+    """The cached result of a feature trial (`api.steward.replication.abilities`), which expires at the time `until`."""
 
     lock: trio.Lock = field(default_factory=trio.Lock)
     lack: str = ""
@@ -120,17 +124,16 @@ class Trial:
 
 
 class Remote:
-    """One target. Its methods raise the errors of `S3Client`.
+    """The async client for one replication target. Its methods raise the errors of `S3Client`.
 
-    `is_trilith` and `why_no_originals` are known after `probe`.
+    `is_trilith` and `why_no_originals` are set by `probe`.
 
-    `lacks` has the optional features of S3 that the target has refused, and
-    `confirmed` the descriptions of objects that it was seen to keep. `has_litter` tells that a trial could not clean
-    up.
+    `lacks` contains the optional S3 features that the target has refused. `confirmed` contains the shapes of metadata
+    that the target is known to preserve. `has_litter` means that a trial could not clean up after itself.
 
-    If the target throttles a request and names a time by Retry-After, all later requests wait for that time.
+    If the target throttles a request with Retry-After, all later requests wait for that time.
 
-    All stewards share the bandwidth through `pace`, and this steward sends a `fraction` of all keys.
+    All stewards share the bandwidth limit through `pace`, and this steward sends `fraction` of all keys.
     """
 
     def __init__(
@@ -139,7 +142,7 @@ class Remote:
         self.target = target
         self.window = trio.Semaphore(WINDOW)
         self.slots = trio.Semaphore(PARALLEL)
-        self.express_slots = trio.Semaphore(PARALLEL)  # for new writes during a first copy
+        self.express_slots = trio.Semaphore(PARALLEL)  # for new writes while existing versions are being copied
         self.is_trilith = False
         self.why_no_originals = lack_in(None)
         self.part_slots = trio.Semaphore(PARTS_PARALLEL)
@@ -147,22 +150,23 @@ class Remote:
         self.confirmed: set[Hashable] = set()
         self.trials: defaultdict[Hashable, Trial] = defaultdict(Trial)
         self.has_litter = False
-        self.new_keys = 0  # how many keys in a row the target did not have
-        self.guards_new_keys: bool | None = None  # whether it enforces If-None-Match; None until that is tried
+        self.new_keys = 0  # number of consecutive keys that did not exist at the target
+        self.guards_new_keys: bool | None = None  # whether the target enforces If-None-Match; None until tested
         self._is_reached = False
         self._resume_at = -math.inf
         self._destination = destination
         self._idle: list[tuple[float, _Client]] = []
-        self._threads = trio.CapacityLimiter(math.inf)  # `slots` limits them, for each target alone
+        self._threads = trio.CapacityLimiter(math.inf)  # unlimited, because `slots` limits the threads per target
         self._pace, self._fraction = pace or Pace(), fraction
         self._in_flight: dict[trio.Event, _Pipe | None] = {}
 
     def stop(self) -> None:
-        """Begin no more requests, and complete no more bodies. Their tasks wait until they are cancelled."""
+        """Stop starting requests and sending bodies. The affected tasks block until they are cancelled."""
         self._resume_at = math.inf
 
     async def wait_responses(self) -> None:
-        """After `stop`, wait for the requests that the target may still carry out. An incomplete body has no effect."""
+        """After `stop`, wait for the requests that may still take effect at the target. Incomplete uploads cannot, and
+        are skipped."""
         for ended, pipe in list(self._in_flight.items()):
             if pipe is None or pipe.left_bytes <= 0:
                 await ended.wait()
@@ -173,8 +177,9 @@ class Remote:
             self._idle.pop()[1].close()
 
     async def probe(self) -> None:
-        """Check that the bucket can be reached with the key."""
-        if self._is_reached and trio.current_time() < self._resume_at:  # it has responded, and wants no request
+        """Check that the target's bucket is reachable with the access key, and detect whether the target is a
+        Trilith."""
+        if self._is_reached and trio.current_time() < self._resume_at:  # reachable, but asked for a pause
             return
         self._is_reached = False
         try:
@@ -182,7 +187,7 @@ class Remote:
         except Refused as error:
             reason = _REASONS.get(status_of(error), error.message)
             if region := (error.detail or {}).get("region") if status_of(error) in ("301", "400") else None:
-                reason = f"it is in the region {region}"
+                reason = f"the bucket is in the region {region}"
             message = f"the bucket {self.target.bucket!r} at {self.target.url} cannot be used: {reason}"
             raise Refused("BadTarget", message) from error
         self._is_reached, self.is_trilith = True, ACCEPTS_REPLICAS in response
@@ -190,12 +195,15 @@ class Remote:
 
     @property
     def keeps_originals(self) -> bool:
-        """Whether replicas keep the ids, dates and ETags of their versions."""
+        """Whether replicas at this target keep the version ids, dates and ETags of their source versions."""
         return self.is_trilith and not self.why_no_originals
 
     def version_query(self, which: str) -> dict[str, str]:
-        """The query for the replica with an id, or for the current object if the id is empty. Unless the target keeps
-        originals, `null` means that it has no versions, and so has only the current object."""
+        """Return the query parameters that select a version at the target, or the current object if the id is empty.
+
+        Unless the target keeps original version ids, the id `null` means that it is unversioned, so the current object
+        is selected.
+        """
         return {"versionId": which} if which and (which != NULL or self.keeps_originals) else {}
 
     async def request(
@@ -207,12 +215,15 @@ class Remote:
         body: Body | None = None,
         size: int | None = None,
     ) -> Message:
-        """Send one request, with a `body` of `size` bytes within the bandwidth limit. Returns the headers of the
-        response. Also raises the errors of the body."""
+        """Send one request, and return the response headers. A `body` of `size` bytes is sent within the bandwidth
+        limit.
+
+        Also raises any error from reading the body.
+        """
         options = {"query": query, "headers": headers, "size": size}
         if body is None:
             return await self.run(lambda client: client.headers(method, path, **options))
-        await self._wait_while_throttled()  # before the body takes memory
+        await self._wait_while_throttled()  # wait before the body is buffered in memory
         if size is not None and size <= _WHOLE_BYTES_MAX and not self.target.bytes_per_s:
             async with body as pieces:
                 whole = b"".join([bytes(piece) async for piece in pieces])
@@ -225,7 +236,8 @@ class Remote:
         return received
 
     async def run[T](self, call: Callable[[S3Client], T], pipe: _Pipe | None = None) -> T:
-        """Call a function with a client, in a thread. The function may send a body from `pipe`."""
+        """Call a function with a pooled S3 client in a thread, and return its result. The function may read a body from
+        `pipe`."""
         await self._wait_while_throttled()
         if self._idle and self._idle[-1][0] < trio.current_time() - _IDLE_S:
             self.close()
@@ -236,8 +248,8 @@ class Remote:
                 return call(client)
             except TrilithError:
                 raise
-            except Exception as error:  # no response may end the steward
-                raise Unavailable("BadAnswer", f"the exchange with the target has failed: {error!r}") from error
+            except Exception as error:  # a malformed response must not stop the steward
+                raise Unavailable("BadAnswer", f"a request to the target failed: {error!r}") from error
             finally:
                 if client.abandoned.is_set():
                     client.close()
@@ -245,7 +257,7 @@ class Remote:
         self._in_flight[ended := trio.Event()] = pipe
         try:
             result = await trio.to_thread.run_sync(in_thread, abandon_on_cancel=True, limiter=self._threads)
-        except Refused:  # such as the 404 for each new key
+        except Refused:  # the connection stays usable, as after the 404 for each new key
             self._idle.append((trio.current_time(), client))
             raise
         except BaseException as error:
@@ -264,18 +276,18 @@ class Remote:
         return result
 
     async def _wait_while_throttled(self) -> None:
-        while trio.current_time() < self._resume_at:  # noqa: ASYNC110 - the time may move
+        while trio.current_time() < self._resume_at:  # noqa: ASYNC110 - `_resume_at` may change during the sleep
             await trio.sleep_until(self._resume_at)
 
     async def _fill(self, pipe: _Pipe, body: Body) -> None:
         rate = self.target.bytes_per_s or math.inf
-        # Each connection sends about once a second.
+        # Choose the step size so that each connection sends about once a second.
         step = int(min(PIECE_BYTES, max(KIB, rate * self._fraction / PARALLEL)))
         with pipe.writer:
             try:
                 async with body as pieces:
                     async for piece in pieces:
-                        whole = bytes(piece)  # the reader takes back a piece that is held for long
+                        whole = bytes(piece)  # copy, because the reader reclaims a buffer that is held for long
                         for start in range(0, len(whole), step):
                             some = whole[start : start + step]
                             if self.target.bytes_per_s:

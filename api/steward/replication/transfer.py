@@ -1,7 +1,8 @@
-"""Sends one version to a target: at most once, and never after a newer one.
+"""Sends one version to a target: at most once, and never after a newer version.
 
-Another Trilith enforces both itself, by the origin of the replica. Any other store gets the origin as user metadata.
-The sender reads it from the key's current object first, and writes on the condition that this object is still current.
+Another Trilith enforces both rules itself, using the origin of the replica. Any other store gets the origin as user
+metadata. The sender first reads the origin from the key's current object, and then writes on the condition that this
+object is still current.
 """
 
 from collections.abc import Awaitable, Callable
@@ -42,20 +43,23 @@ from metaraft.protocol.model import Inline, Parts
 from metaraft.protocol.replication import Delivery, Route
 
 _ASK_FIRST_BYTES = MIB
-"""A larger version is not sent to another Trilith before a HEAD has shown that it is missing there."""
+"""The size above which a version is sent to another Trilith only after a HEAD has shown that it is missing there."""
 
 _NEW_KEYS_MIN = 32
 _GUESS_BYTES_MAX = 128 * KIB
-"""After that many new keys in a row, another store gets versions up to this size without a HEAD."""
+"""The maximum size of a version that is written without a preceding HEAD, after `_NEW_KEYS_MIN` consecutive new keys.
+
+This applies only to stores other than Trilith.
+"""
 
 _CONFIRMED_MAX = 1000
-"""Kinds of descriptions that are remembered for a target."""
+"""The maximum number of metadata shapes that are remembered as preserved by a target."""
 
 
 class Transfer:
-    """One attempt to send a version, so that it has its `replica`.
+    """One attempt to create or update the `replica` of a version at the target.
 
-    `new_call` gives the context of a read. `note` records a state before the end.
+    `new_call` creates the context for a read. `note` records intermediate state, such as the id of a multipart upload.
     """
 
     def __init__(
@@ -79,19 +83,22 @@ class Transfer:
 
     @property
     def has_written(self) -> bool:
-        """Whether a request was sent that may have changed the key's current version."""
+        """Whether a request was sent that may have changed the key's current version at the target."""
         return self._writer.has_written
 
     @property
     def uploads(self) -> int:
-        """How many uploads of the content were in vain, if the attempt has failed."""
+        """The number of uploads of the content that were wasted, if this attempt has failed."""
         writer = self._writer
         return 0 if self._replica.is_marker else writer.aborted + (writer.has_written or writer.has_lost_parts)
 
     async def run(self) -> Delivery | None:
-        """The version's new state, or None if it must be sent again. Raises the errors of the target and of reading."""
+        """Replicate the version, and return its new delivery state, or None if it must be queued again.
+
+        Raises the errors of the target and of reading the version.
+        """
         if self._version.encryption is not None and self._version.encryption.mode == "customer":
-            return Delivery(self.delivery.link, "failed")  # only its client has the key
+            return Delivery(self.delivery.link, "failed")  # only the client has the SSE-C key
         await check_key(self._remote, self._key)
         if self.delivery.version_id or self.delivery.purpose == "change":
             return await self._follow_change()
@@ -108,18 +115,19 @@ class Transfer:
             if error.code == "ReplicaSuperseded":
                 return await self._settled(await self._replica.head()) or await self._superseded()
             if status_of(error) == "412":
-                raise Unavailable("TargetChanged", "the object at the target has changed meanwhile") from error
+                raise Unavailable("TargetChanged", "the object at the target was changed concurrently") from error
             raise
         delivery = await self._written(written)
         if self._remote.guards_new_keys is None and self._is_likely_new:
-            self._remote.guards_new_keys = False  # no other transfer tries it meanwhile
+            self._remote.guards_new_keys = False  # prevents concurrent transfers from repeating the trial
             self._remote.guards_new_keys = await guards_new_keys(self._remote, self._key)
         return delivery
 
-    # ---- what the target has
+    # ---- checking the target's existing objects
 
     async def _follow_change(self) -> Delivery | None:
-        """The state of a version that has had a replica, or None if it needs a new one."""
+        """Update the existing replica after a change to its version. Returns the new state, or None if a new replica is
+        needed."""
         replica, version = self._replica, self._version
         if replica.is_marker:
             return replace(self.delivery, state="completed")
@@ -131,16 +139,16 @@ class Transfer:
                 self._remote, self._key, version, id_in(shown), shown
             ):
                 return await self._update(id_in(shown), shown)
-        await self._remote.probe()  # a HEAD does not tell a missing key from a missing bucket
+        await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
         if await replica.is_kept() and not await replica.is_ahead(await replica.head()):
             return None
         return await (self._superseded() if shown is None else self._update(id_in(shown), shown))
 
     async def _settled(self, current: Message | None) -> Delivery | None:
-        """The version's state if it need not be written, given the target's current object."""
+        """Return the version's final state if the target's current object makes a write unnecessary, otherwise None."""
         if current is None:
             if self._replica.is_marker:
-                await self._remote.probe()  # a HEAD does not tell a missing key from a missing bucket
+                await self._remote.probe()  # a HEAD cannot distinguish a missing key from a missing bucket
             return Delivery(self.delivery.link, "completed", NULL) if self._replica.is_marker else None
         if self._replica.has_origin(current):
             return await self._update(id_in(current), current)
@@ -159,13 +167,15 @@ class Transfer:
 
     @property
     def _is_likely_new(self) -> bool:
-        """Whether a HEAD before the write is likely to cost more than it saves."""
+        """Whether the key is probably new at the target, so that a HEAD before the write would cost more than it
+        saves."""
         is_small = isinstance(self._version.body, Inline | Parts) and self._version.size <= _GUESS_BYTES_MAX
         is_plain = is_small and plain_description(self._key, self._version) is not None
         return is_plain and not self._is_trilith and self._remote.new_keys >= _NEW_KEYS_MIN
 
     async def _maybe_create(self) -> Delivery | None:
-        """Write without a HEAD, on the condition that the target lacks the key. None if nothing was written."""
+        """Write without a HEAD, on the condition that the key does not exist at the target. Returns None if nothing was
+        written."""
         if not (self._remote.guards_new_keys and self._is_likely_new):
             return None
         try:
@@ -182,8 +192,11 @@ class Transfer:
         await self._note(self.delivery)
 
     async def _written(self, which: str | None) -> Delivery:
-        """The state after a write. Another store may have ignored a part of the request, so the replica is read back,
-        unless that store has kept an object with the same kind of description before."""
+        """Confirm a write, and return the version's new state.
+
+        A store other than Trilith may have ignored part of the request. So the replica's headers are read back, unless
+        that store has preserved metadata of the same shape before.
+        """
         remote, kind = self._remote, plain_description(self._key, self._version)
         if which is not None and (self._is_trilith or self._replica.is_marker or kind in remote.confirmed):
             return Delivery(self.delivery.link, "completed", which, revision=self._writer.revision)
@@ -191,9 +204,9 @@ class Transfer:
         if self._is_trilith:
             return await self._settled(shown) or Delivery(self.delivery.link, "completed", NULL)
         if shown is None:
-            raise Refused("TargetLacks", "the target has accepted the object, but does not show it")
+            raise Refused("TargetLacks", "the target accepted the object, but then reported that it does not exist")
         if ORIGIN in shown and not self._replica.has_origin(shown):
-            raise Unavailable("TargetChanged", "the object at the target has changed meanwhile")
+            raise Unavailable("TargetChanged", "the object at the target was changed concurrently")
         if which is None:
             return await self._update(id_in(shown), shown)
         completed = await self._compared(which, shown)
@@ -202,7 +215,8 @@ class Transfer:
         return completed
 
     async def _update(self, which: str, shown: Message) -> Delivery:
-        """Give the replica, whose headers are `shown`, the version's tags and lock."""
+        """Update the tags and the lock of an existing replica to match the version. `shown` contains the replica's
+        headers."""
         remote, key, tags, lock = self._remote, self._key, self._version.tags, self._version.lock or Lock()
         self.delivery = replace(self.delivery, version_id=which, upload_id="")
         present, there = lock_in(shown), await tags_of(remote, key, which)
@@ -214,7 +228,7 @@ class Transfer:
             )
         if there != tags and await keeps("tags", lack_of_tags, remote, key):
             query, document = {"tagging": "", **remote.version_query(which)}, tagging_document(tags)
-            # A key that may neither read nor write tags has left none.
+            # An access key that may neither read nor write tags cannot have left any tags to remove.
             with nullcontext() if tags or there else suppress_refused("AccessDenied"):
                 await self._change(
                     lambda client, marks: put_document(client, self._replica.path, query, document, marks)
@@ -222,9 +236,10 @@ class Transfer:
         return await self._compared(which, await self._replica.head(which) or shown)
 
     async def _change(self, request: Callable[[S3Client, dict[str, str]], object]) -> None:
-        """Send a change, with the headers that keep another Trilith from sending it back.
+        """Send a change of tags or lock, with the headers that stop another Trilith from replicating it back.
 
-        A Trilith below level 4 refuses these. It sends back only the changes of its originals, so those must wait.
+        A Trilith below level 4 refuses these headers. It replicates back only changes to versions that originated
+        there, so only those changes must wait for its upgrade.
         """
         if self._is_trilith:
             marks = {REPLICA: origin_text(replace(self._replica.origin, revision=self._version.revision))}
@@ -232,11 +247,17 @@ class Transfer:
                 await self._remote.run(lambda client: request(client, marks))
                 return
             if self._version.origin.source:
-                raise Refused("LevelTooLow", "a change of a replica is sent only to a cluster at feature level 4")
+                raise Refused(
+                    "LevelTooLow",
+                    "a change to a replica can be replicated only to a cluster at feature level 4 or higher",
+                )
         await self._remote.run(lambda client: request(client, {}))
 
     async def _compared(self, which: str, shown: Message) -> Delivery:
-        """Raises Refused (TargetLacks) if the replica differs. Its id is then recorded, so a retry uploads nothing."""
+        """Compare the replica with the version, and return the state `completed` if they match.
+
+        Raises Refused (TargetLacks) if they differ. The replica's id is recorded even then, so a retry uploads nothing.
+        """
         self.delivery = replace(self.delivery, version_id=which, upload_id="")
         match await differences(self._remote, self._key, self._version, which, shown):
             case ["size", *_]:

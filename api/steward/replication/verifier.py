@@ -1,7 +1,8 @@
-"""Compares a bucket with its target: first each version with its replica, then the target's keys with the bucket.
+"""Compares a bucket with its replication target: first each version with its replica, then the target's keys with the
+bucket.
 
-Each step handles one page, and commits its findings with the next position. A version that changes during its
-comparison is no finding, because that change is in the backlog.
+Each step handles one page, and commits its findings together with the next position. A version that changes during its
+comparison is not reported, because that change is already in the backlog.
 """
 
 import hashlib
@@ -34,13 +35,14 @@ from metaraft.protocol.queries.replication import GetReplication, ListBacklog
 from metaraft.protocol.replication import Difference, DifferenceKind, Link, Position, Route, Verification, route_of
 
 PAGE = 100
-"""Versions or keys in one step."""
+"""The number of versions or keys that one verification step handles."""
 
 READ_BYTES_MAX = GIB
-"""A step that reads ends with the version that exceeds this, so that a new steward repeats little."""
+"""The amount of content after which a verification step finishes early, so that little is repeated after a steward
+failover."""
 
 PARALLEL = 8
-"""Versions that are compared at once. The target's other connections stay free for the backlog."""
+"""The number of versions that are compared concurrently. The target's other connections stay free for the backlog."""
 
 _ATTEMPTS = 3
 _DETAIL_CHARACTERS_MAX = 300
@@ -49,7 +51,8 @@ _MD5 = re.compile(r"[0-9a-f]{32}")
 
 
 class _Finding(NamedTuple):
-    """`replica_id` is set if that replica only needs other tags or another lock."""
+    """A difference between a version and its replica. `replica_id` is set if the replica needs only its tags or lock
+    updated."""
 
     kind: DifferenceKind
     detail: str = ""
@@ -57,16 +60,17 @@ class _Finding(NamedTuple):
 
 
 class Verifier:
-    """Runs the verification of a link. `probe` tells whether the target can be used."""
+    """Runs the verification of a replication link. `probe` returns whether the target is usable."""
 
     def __init__(self, cluster: Cluster, remote: Remote, link: Link, probe: Callable[[], Awaitable[bool]]) -> None:
         self._cluster, self._remote, self._link, self._probe = cluster, remote, link, probe
         self._routes: tuple[Route, ...] = ()
-        self._asked_routes: tuple[Route, ...] = ()  # as the rules ask, whoever has set them
+        self._asked_routes: tuple[Route, ...] = ()  # what the rules request, regardless of who set them
         self._limiter, self._pace = trio.Semaphore(PARALLEL), Pace()
 
     async def run(self) -> None:
-        """Take steps until the verification has ended or must wait. Raises the errors of metadata and target."""
+        """Run steps until the verification finishes or has to wait. Raises the errors of the metadata client and the
+        target."""
         while True:
             found = await self._cluster.meta.read(GetReplication(self._link.bucket))
             link, since_ms = next((one for one in found.links if one[0].link_id == self._link.link_id), (None, None))
@@ -77,11 +81,12 @@ class Verifier:
                 return
             self._link, self._routes, self._asked_routes = link, found.rules.routes, encode(decode(found.rules)).routes
             step = await (self._versions if job.position.side == "source" else self._keys)(job, job.position)
-            if step.differences and not await self._probe():  # a missing bucket looks like missing keys
+            # Rules out a missing bucket, which looks like missing keys.
+            if step.differences and not await self._probe():
                 return
             await self._cluster.meta.commit(step)
 
-    # ---- the versions of the source
+    # ---- checking the source's versions
 
     async def _versions(self, job: Verification, position: Position) -> NoteVerified:
         query = ListVersions(self._link.bucket, after_key=position.after, after_revision=position.revision, limit=PAGE)
@@ -122,7 +127,8 @@ class Verifier:
     async def _check(
         self, job: Verification, one: ListedVersion, results: list[tuple[ListedVersion, _Finding | None]]
     ) -> None:
-        """Add the result for a version, if the target should have it."""
+        """Compare one version with its replica and append the result, if the rules say that the target should have
+        it."""
         async with self._limiter, self._remote.slots:
             found = await self._cluster.find(self._link.bucket, one.key, Which(None if one.null else one.revision))
             if found is None:
@@ -142,7 +148,8 @@ class Verifier:
         return route.existing and (not replica.is_marker or (route.markers and bool(version.origin.source)))
 
     async def _unsent(self, replica: Replica) -> _Finding | None:
-        """The finding for a version that is left out, or whose key is in the backlog."""
+        """Return the finding for a version that is excluded from replication or still in the backlog, otherwise
+        None."""
         version, link = replica.found.version, self._link
         route = route_of(self._routes, link.target, replica.key, version.tags)
         if version.encryption_mode == "customer":
@@ -152,7 +159,7 @@ class Verifier:
         if replica.delivery.state in ("pending", "failed"):
             page = (await self._cluster.meta.read(ListBacklog(link.link_id, replica.key, 1, epoch=0))).waiting
             if page and page[0].key == replica.key and version.delivery(link.link_id) is not None:
-                is_held = page[0].error.partition(":")[0] == "NewerReplica"  # the text begins with the error's code
+                is_held = page[0].error.partition(":")[0] == "NewerReplica"  # the stored error starts with its code
                 return _Finding("newer") if is_held else _Finding("waiting", page[0].error)
         return None
 
@@ -172,7 +179,7 @@ class Verifier:
         await check_key(self._remote, replica.key)
         finding = await (self._compare_current if replica.found.current else self._compare_older)(replica, reads)
         if finding is not None and not finding.replica_id and await replica.is_ahead(await replica.head()):
-            return _Finding("newer")  # a repair would hide or destroy the target's object
+            return _Finding("newer")  # a repair would hide or destroy the target's newer object
         return finding
 
     async def _compare_current(self, replica: Replica, reads: bool) -> _Finding | None:
@@ -182,11 +189,11 @@ class Verifier:
         if shown is None:
             return _Finding("missing")
         if not replica.is_in(shown):
-            return _Finding("differs", "another object is current")
+            return _Finding("differs", "a different object is current at the target")
         return await self._compare_with(replica, shown, reads)
 
     async def _compare_older(self, replica: Replica, reads: bool) -> _Finding | None:
-        if replica.is_marker:  # it hides nothing
+        if replica.is_marker:  # a noncurrent delete marker has no effect
             return None
         if (shown := await replica.find(CHECK_CONTENT)) is not None:
             return await self._compare_with(replica, shown, reads)
@@ -221,7 +228,7 @@ class Verifier:
         here = await reads.digest(unlocked.found, Span(0, size), ("SHA256",), new_call(), unlocked.key)
         return here.values["SHA256"] == await self._remote.run(digest_there)
 
-    # ---- the keys of the target
+    # ---- checking the target's keys
 
     async def _keys(self, job: Verification, position: Position) -> NoteVerified:
         link = self._link
@@ -232,7 +239,9 @@ class Verifier:
         except TrilithError as error:
             if not isinstance(error, Refused) and error.code != "BadAnswer":
                 raise
-            failure = Difference("unreadable", "", "", f"the listing: {error.message}"[:_DETAIL_CHARACTERS_MAX])
+            failure = Difference(
+                "unreadable", "", "", f"cannot list the target's bucket: {error.message}"[:_DETAIL_CHARACTERS_MAX]
+            )
             return NoteVerified(link.link_id, job.turn, None, differences=(failure,), epoch=self._cluster.epoch)
         prefixes = tuple(route.prefix for route in self._routes if route.target == link.target)
         extra = [
@@ -245,7 +254,7 @@ class Verifier:
 
 
 def _list(client: S3Client, bucket: str, token: str) -> tuple[list[str], str]:
-    """A page of keys, and the token of the next page if there is one."""
+    """Return one page of the target's keys, and the continuation token, which is empty on the last page."""
     query = {"list-type": "2", "max-keys": str(PAGE), "encoding-type": "url"}
     page = client.document(path_of(bucket), query | ({"continuation-token": token} if token else {}))
     keys = [node.text for one in page.all("Contents") if (node := one.find("Key")) is not None]
@@ -253,5 +262,5 @@ def _list(client: S3Client, bucket: str, token: str) -> tuple[list[str], str]:
         keys = [*map(unquote_plus, keys)]
     is_last, following = page.value("IsTruncated") != "true", page.value("NextContinuationToken") or ""
     if len(keys) > PAGE or not (is_last or (following != token and 0 < len(following) <= _TOKEN_CHARACTERS_MAX)):
-        raise Unavailable("BadAnswer", "a page is too long, or names no next one")
+        raise Unavailable("BadAnswer", "a page of the target's listing is too long, or has no valid continuation token")
     return [key[:KEY_BYTES_MAX] for key in keys], "" if is_last else following

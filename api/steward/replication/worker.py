@@ -1,7 +1,8 @@
-"""Replicates buckets: runs a sender for each link, and the searches for existing versions.
+"""Replicates buckets: runs a sender for each link (a bucket and a target), and the scans for existing versions.
 
-Each link has tasks of its own, so a target that is down or slow delays no other. Each steward sends the keys of its
-slices. It hands slices over only when the target has responded to its requests, so that no request overtakes another.
+Each link has its own tasks, so a target that is down or slow does not delay other targets. Each steward sends the keys
+in its slices of the key space. It hands slices over only after the target has responded to all its requests, so that
+requests cannot arrive out of order.
 """
 
 from collections.abc import Collection
@@ -34,24 +35,27 @@ from metaraft.protocol.targets import Target
 if TYPE_CHECKING:
     from api.steward.replication import link as senders
     from api.steward.replication import target as remotes
-else:  # the S3 client takes megabytes, and most clusters replicate nothing
+else:  # imported lazily: the S3 client needs megabytes, and most clusters do not replicate
     senders = import_lazily("api.steward.replication.link")
     remotes = import_lazily("api.steward.replication.target")
 
 POLL_S = 0.25
-"""How often the steward reads the links. It bounds the delay of a version in an idle link."""
+"""How often the steward polls the replication links. It bounds the delay of a new version in an idle link."""
 
 IDLE_POLL_S = 0.5
-"""The same while the cluster has no links. It bounds the delay of the first link."""
+"""How often the steward polls while the cluster has no replication links. It bounds the delay of the first link."""
 
 QUIET_S = 10.0
-"""After this time without a backlog or a change of any link, all stewards together poll as often as one."""
+"""The idle time after which polling slows down, so that all stewards together poll only as often as one.
+
+Idle means that no link has a backlog or has changed.
+"""
 
 RETRY_S = 2.0
-"""The pause after an error."""
+"""The pause before the replication worker retries after an error."""
 
 SLEEP_PER_STEP = 1.0
-"""The search for existing versions works half of the time."""
+"""The ratio of sleep to work in the scan for existing versions. With 1.0, the scan is active half of the time."""
 
 _log = get_logger("steward")
 
@@ -63,7 +67,7 @@ def replication_worker(config: Config, meta: Metadata, reads: Reads, sealer: Sea
 
 
 class _Links:
-    """The tasks of all links."""
+    """Starts and stops the sender tasks of all replication links."""
 
     def __init__(self, cluster: Cluster, sealer: Sealer) -> None:
         self._cluster = cluster
@@ -76,7 +80,7 @@ class _Links:
         self._is_finishing = False
 
     async def run(self) -> float:
-        """Work until the metadata fails. All transfers stop then, because another steward may take over."""
+        """Replicate until a metadata request fails. All transfers then stop, because another steward may take over."""
         try:
             async with open_tasks() as nursery:
                 nursery.start_soon(self._advance)
@@ -91,7 +95,7 @@ class _Links:
             self._close_remotes(())
 
     async def finish(self) -> None:
-        """Send nothing more, and wait for the outstanding responses, but no longer than a target may be silent."""
+        """Stop sending, and wait for the outstanding responses, up to the timeout of a connection to a target."""
         self._is_finishing, began = True, trio.current_time()
         for remote in self._remotes.values():
             remote.stop()
@@ -102,12 +106,12 @@ class _Links:
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""
         cluster = self._cluster
-        # Slow syncs extend the deadline of a read, but they do not extend the share.
+        # Apply a fixed timeout: slow syncs extend the deadline of a read, but not this steward's lease on its share.
         with trio.move_on_at(cluster.meta.deadline() + POLL_S) as reading:
             links = {link.link_id: link for link, _ in (await read_links(cluster.meta)).links}
             targets = {one.name: one for one in await read_targets(cluster.meta)} if links else {}
         if reading.cancelled_caught:
-            raise Unavailable("DeadlineExceeded", "the metadata responds too slowly for replication")
+            raise Unavailable("DeadlineExceeded", "the metadata members respond too slowly for replication to continue")
         wanted = {
             one.link_id: targets[one.target] for one in links.values() if not one.removed and one.target in targets
         }
@@ -138,7 +142,10 @@ class _Links:
                 return link
 
     def _remote(self, target: Target) -> "remotes.Remote":
-        """The links to one target share its connections and its bandwidth. Raises Refused (NoClusterKey)."""
+        """Return the client for a target. All links to one target share its connections and its bandwidth limit.
+
+        Raises Refused (NoClusterKey) if the target's credentials cannot be decrypted.
+        """
         if target not in self._remotes:
             share = self._cluster.share
             pace = SharedPace(self._cluster.meta, share, f"target {target.name} {target.bytes_per_s}")
@@ -152,7 +159,7 @@ class _Links:
             self._remotes.pop(target).close()
 
     async def _advance(self) -> None:
-        """Search for existing versions, and delete the backlogs of removed links."""
+        """Run the scans for existing versions, and delete the backlogs of removed links, until cancelled."""
         while True:
             tended = filter(self._cluster.tends, self._links.values())
             due = [link for link in tended if link.removed or link.scan is not None]

@@ -1,10 +1,10 @@
-"""Writes one replica, in the form that the target accepts.
+"""Writes one replica, in a form that the target accepts.
 
-The target verifies each request by its Content-MD5. A multipart upload is recorded before its first part, so that the
-next attempt, also of another steward, continues it.
+The target verifies each request by its Content-MD5. A multipart upload is recorded before its first part is sent, so
+that the next attempt can resume it, even on another steward.
 
-Another store may refuse conditions, a kind of checksum, a class or unequal parts. The content is then sent once more
-without these, and `Remote.lacks` spares later versions the refusal.
+A store other than Trilith may refuse conditions, a checksum algorithm, a storage class or parts of unequal size. The
+content is then sent again without that feature, and `Remote.lacks` remembers the refusal for later versions.
 """
 
 import time
@@ -53,18 +53,18 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.replication import Route
 
 _SIMPLE = "simple:"
-"""Precedes the recorded id of an upload that has `equal_pieces` and no checksum."""
+"""The prefix of a recorded upload id which marks that the upload uses equal-sized parts and no checksum."""
 
 _CLASS = "x-amz-storage-class"
 
 
 @dataclass(slots=True)
 class Writer:
-    """Writes the version `found` of `key`. `new_call` gives the context of a read.
+    """Writes the version `found` of `key` to the target. `new_call` creates the context for a read.
 
-    `upload_id` names an upload that is in progress, and `note_upload` records a new one. `has_written` tells whether a
-    request was sent that may have changed the key's current version. `has_lost_parts` tells that the target has
-    discarded the upload of an earlier attempt, and `aborted` counts those that this attempt has given up.
+    `upload_id` identifies a multipart upload in progress, and `note_upload` records a new one. `has_written` means that
+    a request was sent that may have changed the key's current version. `has_lost_parts` means that the target has
+    discarded the upload of an earlier attempt. `aborted` counts the uploads that this attempt has aborted.
     """
 
     remote: Remote
@@ -79,12 +79,15 @@ class Writer:
     has_lost_parts: bool = False
     aborted: int = 0
     revision: int = 0
-    """The `stated_revision` of the replica that it has written."""
+    """The revision that the target reported for the written replica (`stated_revision`)."""
     _object_key: ObjectKey | None = None
 
     async def write(self, replica: Replica, current: Message | None) -> str | None:
-        """Replace the object whose headers are `current`. Returns the replica's version id, or None if the caller must
-        look at the replica. Raises Refused (TargetLacks), and the errors of the target and of reading the version."""
+        """Write the replica in place of the target's current object, whose headers are `current`.
+
+        Returns the replica's version id, or None if the caller must inspect the replica. Raises Refused (TargetLacks),
+        and the errors of the target and of reading the version.
+        """
         remote, version, origin = self.remote, self.found.version, replica.origin
         if remote.is_trilith:
             guard = marks = {REPLICA: origin_text(origin)}
@@ -106,12 +109,12 @@ class Writer:
         if own_class and _CLASS not in headers and (_CLASS, own_class) not in remote.lacks:
             with suppress_refused("InvalidStorageClass"):
                 return await send(pieces, headers | {_CLASS: own_class}, guard)
-            if not remote.is_trilith:  # a Trilith can get additional classes, and refuses before the content
+            if not remote.is_trilith:  # a Trilith may add the class later, and refuses before the upload
                 remote.lacks.add((_CLASS, own_class))
         return await send(pieces, headers, guard)
 
     async def abort(self) -> None:
-        """Abort the upload, if there is one."""
+        """Abort the multipart upload at the target, if there is one."""
         if self.upload_id:
             self.aborted += 1
             try:
@@ -126,7 +129,8 @@ class Writer:
         return path_of(self.remote.target.bucket, self.key)
 
     async def _kept(self) -> Version:
-        """The version without what the target lacks and the operator has given up."""
+        """Return the version without the properties that the target does not support and whose loss the operator
+        allows."""
         remote, key, version = self.remote, self.key, self.found.version
 
         async def encrypts(mode: EncryptionMode) -> bool:
@@ -151,7 +155,7 @@ class Writer:
         self.found, self._object_key = unlocked.found, unlocked.key
         heads, _ = await self.reads.part_heads(self.found, 0, UPLOAD_PARTS_MAX, self.new_call(), self._object_key)
         if any(head.size < PART_BYTES_MIN for head in heads[:-1]) and self.remote.is_trilith:
-            await self.abort()  # an earlier attempt may have cut the content in the other way
+            await self.abort()  # an earlier attempt may have used different part boundaries
         return pieces_of(self.found.version, heads, 0 if keeps_small_parts else PART_BYTES_MIN)
 
     def _may_simplify(self, error: Refused) -> bool:
@@ -160,7 +164,8 @@ class Writer:
     async def _guarded[T](
         self, method: str, send: Callable[[dict[str, str]], Awaitable[T]], guard: dict[str, str]
     ) -> T:
-        """Send a request that has no content with the headers `guard`, or without them if the store refuses them."""
+        """Send a bodiless request with the conditional headers in `guard`, or without them if the store refuses
+        them."""
         feature, self.has_written = f"a condition on {method}", True
         if feature not in self.remote.lacks:
             try:
@@ -172,7 +177,7 @@ class Writer:
         self.remote.lacks.add(feature)
         return result
 
-    # ---- in one request
+    # ---- single-request uploads
 
     async def _put_whole(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str:
         lacks, algorithm = self.remote.lacks, algorithm_of(self.found.version, pieces)
@@ -191,7 +196,10 @@ class Writer:
                 return response.get("x-amz-version-id", NULL)
 
     async def _find_lacks(self, algorithm: ChecksumAlgorithm | None) -> None:
-        """Try the optional headers with one byte, so that a refusal for another reason costs no additional upload."""
+        """Find out which optional headers the target refuses, using one-byte trials.
+
+        This avoids a second upload of the content if the refusal had another cause.
+        """
         trials = [(name, (name, value)) for name, value in (("if-none-match", "*"), ("if-match", '"0"'))]
         if algorithm is not None:
             digester = Digester([algorithm])
@@ -213,7 +221,7 @@ class Writer:
         body = opened(self.reads.content(self.found, span, self.new_call(), key))
         return await self.remote.request("PUT", self._path, query, headers, body, span.stop - span.start)
 
-    # ---- in parts
+    # ---- multipart uploads
 
     async def _upload(self, pieces: list[Piece], headers: dict[str, str], guard: dict[str, str]) -> str | None:
         algorithm, equal = algorithm_of(self.found.version, pieces), equal_pieces(pieces)
@@ -258,11 +266,13 @@ class Writer:
 
         response, self.upload_id = await self._guarded("POST", complete, guard), ""
         self.revision = stated_revision(response)
-        # A continued upload has the tags and the lock of its beginning, and a slow completion names no version.
+        # The caller must inspect the replica if the upload was resumed, because it has the tags and the lock from when
+        # it began. The same holds for a slow completion, which returns no version id.
         return response.get("x-amz-version-id") if stored is None else None
 
     async def _stored_parts(self) -> dict[int, str] | None:
-        """The ETags of the parts of an earlier attempt by their numbers, or None if it has left no upload."""
+        """Return the ETags of the parts that an earlier attempt uploaded, by part number, or None if there is no such
+        upload."""
         if not (upload := self.upload_id.removeprefix(_SIMPLE)):
             return None
         try:
@@ -275,7 +285,8 @@ class Writer:
         return {number: etag for number, etag, _ in parts}
 
     async def _put_parts(self, pieces: list[Piece], algorithm: ChecksumAlgorithm | None, upload: str) -> dict[int, str]:
-        """Send parts in parallel, and return their ETags. After an error, those in progress still finish."""
+        """Upload parts in parallel, and return their ETags by part number. After an error, the parts in flight still
+        finish."""
         left, etags, errors = pieces[::-1], dict[int, str](), list[TrilithError]()
 
         async def send() -> None:
@@ -299,6 +310,6 @@ class Writer:
         async with trio.open_nursery() as nursery:
             await send()
         if errors:
-            self.has_written |= isinstance(errors[0], Refused)  # so that the link spaces out its attempts
+            self.has_written |= isinstance(errors[0], Refused)  # counts as a wasted upload, so that retries back off
             raise errors[0]
         return etags

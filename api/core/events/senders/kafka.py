@@ -1,4 +1,4 @@
-"""Messages to a topic of Kafka. All replicas in sync acknowledge each one, and the key chooses its partition."""
+"""Sends messages to a Kafka topic. All in-sync replicas acknowledge each message, and its key selects the partition."""
 
 import asyncio
 import logging
@@ -21,7 +21,8 @@ from cluster.ports import join_listen
 _FORM = "kafka://HOST[:PORT][,HOST...]/TOPIC[?sasl=SCRAM-SHA-512], or kafkas://... for TLS"
 _TOPIC = re.compile(r"[A-Za-z0-9._-]{1,249}")
 _MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
-_SILENT = logging.Logger("kafka", logging.CRITICAL + 1)  # the errors reach the operator as reasons
+# Mutes the library's log; errors are reported through the target's status.
+_SILENT = logging.Logger("kafka", logging.CRITICAL + 1)
 
 
 def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
@@ -31,9 +32,11 @@ def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
 def check(destination: Destination) -> BrokerUrl:
     url = parse_url(destination.url, form=_FORM, port=9092, options=["sasl"])
     if not _TOPIC.fullmatch(url.path):
-        raise invalid_url("it needs a topic of letters, digits, dots, underscores and hyphens", _FORM)
+        raise invalid_url(
+            "it must specify a topic that consists of letters, digits, dots, underscores and hyphens", _FORM
+        )
     if url.options.get("sasl", "PLAIN").upper() not in _MECHANISMS:
-        raise invalid_url(f"sasl must be one of {', '.join(_MECHANISMS)}", _FORM)
+        raise invalid_url(f"the option sasl must be one of {', '.join(_MECHANISMS)}", _FORM)
     if (destination.user or destination.secret or url.options) and not (destination.user and destination.secret):
         raise Refused("InvalidArgument", "signing in to Kafka needs both a user and a password")
     return url
@@ -45,10 +48,10 @@ def _settings(to: Destination, url: BrokerUrl) -> dict[str, str | int | bool]:
         "bootstrap.servers": ",".join(join_listen(*server) for server in url.servers),
         "client.id": "trilith",
         "security.protocol": ("sasl_" if to.user else "") + ("ssl" if tls else "plaintext"),
-        "enable.idempotence": True,  # which implies acks=all, and keeps the order over retries
-        "partitioner": "murmur2_random",  # as Kafka's own client, so that other producers agree on a key's partition
+        "enable.idempotence": True,  # implies acks=all, and preserves the order across retries
+        "partitioner": "murmur2_random",  # same partitioner as Kafka's own client, so all producers agree
         "linger.ms": 1,
-        "message.timeout.ms": int(BROKER_WAIT_S * 800),  # before our own timeout, which knows no reason
+        "message.timeout.ms": int(BROKER_WAIT_S * 800),  # shorter than our timeout, which cannot report a cause
         "enable.metrics.push": False,
     }
     if to.user:
@@ -64,7 +67,7 @@ def _settings(to: Destination, url: BrokerUrl) -> dict[str, str | int | bool]:
 
 
 class _Connection:
-    """A producer, which connects and reconnects by itself. A thread of its own runs its callbacks."""
+    """A Kafka producer, which connects and reconnects automatically. A dedicated thread runs its callbacks."""
 
     def __init__(self, destination: Destination) -> None:
         url = check(destination)
@@ -88,7 +91,7 @@ class _Connection:
             self._producer.flush(0)
 
     def _note(self, error: KafkaError) -> None:
-        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # it would replace the error that names the cause
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # this generic error would hide the real cause
             self._trouble = error.str()
         if error.fatal():
             self.is_open = False
@@ -104,7 +107,7 @@ class _Connection:
         )
         if error := await report:
             cause = self._trouble if error.code() == KafkaError._MSG_TIMED_OUT else ""
-            raise BrokerError(f"Kafka took no message for the topic {self._topic}: {cause or error.str()}")
+            raise BrokerError(f"Kafka did not accept a message for the topic {self._topic}: {cause or error.str()}")
         self._trouble = ""
 
     def _delivered(self, report: asyncio.Future[KafkaError | None], error: KafkaError | None, _: object) -> None:

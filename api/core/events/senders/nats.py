@@ -1,12 +1,12 @@
-"""Messages to a subject of NATS.
+"""Sends messages to a NATS subject.
 
-A stream of JetStream acknowledges each message, and drops a repeated one by its id. With `?jetstream=off` a message is
-acknowledged once the server has passed it to the present subscribers, if there are any.
+A JetStream stream acknowledges each message, and drops duplicates by their id. With `?jetstream=off`, a message counts
+as acknowledged once the server has passed it to the current subscribers, if there are any.
 
-Subscribers also get each message that no stream acknowledges. So after such a message nothing is published until the
-server lists a stream for the subject, and that stream sends acknowledgements. That list cannot decide beforehand: it
-lacks the streams of other accounts and domains, and the user may have no permission for it. So one message is
-published every `RETRY_S` in any case.
+Subscribers also receive each message that no stream acknowledges, so retries would flood them. After such a message,
+nothing is published until the server lists a stream for the subject, and that stream sends acknowledgements. The list
+alone is not reliable: it omits the streams of other accounts and domains, and the user may lack the permission to read
+it. So one message is published every `RETRY_S` regardless.
 """
 
 import asyncio
@@ -46,26 +46,28 @@ def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
 def check(destination: Destination) -> BrokerUrl:
     url = parse_url(destination.url, form=_FORM, port=4222, options=["jetstream"])
     if url.options.get("jetstream", "on") not in ("on", "off"):
-        raise invalid_url("jetstream must be on or off", _FORM)
+        raise invalid_url("the option jetstream must be on or off", _FORM)
     if not _SUBJECT.fullmatch(url.path):
-        raise invalid_url("it needs a subject without spaces and wildcards", _FORM)
+        raise invalid_url("it must specify a subject without spaces or wildcards", _FORM)
     return url
 
 
 def _login(to: Destination) -> dict[str, Any]:
-    """The library's arguments for a password, a token, or the content of a `.creds` file."""
+    """Return the NATS library's authentication arguments for a password, a token, or the content of a `.creds` file."""
     if (found := _CREDENTIALS.search(to.secret)) is None:
         return {"user": to.user, "password": to.secret} if to.user else {"token": to.secret or None}
-    key = Ed25519PrivateKey.from_private_bytes(base64.b32decode(found[2] + "======")[2:34])  # between type and checksum
+    # The seed without its type and checksum.
+    key = Ed25519PrivateKey.from_private_bytes(base64.b32decode(found[2] + "======")[2:34])
     return {"user_jwt_cb": found[1].encode, "signature_cb": lambda nonce: base64.b64encode(key.sign(nonce.encode()))}
 
 
 @dataclass(slots=True)
 class _Stream:
-    """What the connections of a sender know of the subject's stream.
+    """What is known about the subject's JetStream stream, shared by all connections of a sender.
 
-    `is_listed` is None until the first acknowledgement. A stream that is not listed is never taken for missing.
-    `missing_until` is a time of `time.monotonic`.
+    `is_listed` says whether the server lists the stream, and is None until the first acknowledgement. A stream that
+    works but is not listed is never considered missing. `missing_until` is the `time.monotonic` time until which the
+    stream is considered missing.
     """
 
     is_listed: bool | None = None
@@ -100,7 +102,7 @@ class _Connection:
                 **_login(to),
                 error_cb=self._note,
                 allow_reconnect=False,
-                max_reconnect_attempts=1,  # which also limits the attempts at a first connection
+                max_reconnect_attempts=1,  # also limits the attempts for the first connection
                 reconnect_time_wait=0,
             )
         except (Error, OSError) as error:
@@ -117,35 +119,40 @@ class _Connection:
             await self._to_stream(message)
 
     async def _to_subscribers(self, message: Message) -> None:
-        """The server handles a connection in order, so its refusal arrives before the echo of a later ping."""
+        """Publish a message without JetStream, and check that the server did not refuse it.
+
+        The server handles a connection in order, so a refusal arrives before the reply to a later ping.
+        """
         before = self._error
         await self._client.publish(self._url.path, message.body)
-        for _ in range(2):  # the library's first ping overtakes the message in its buffer
+        for _ in range(2):  # flush twice: the library's first ping overtakes the buffered message
             await self._client.flush(int(BROKER_WAIT_S))
         if self._error is not before or not self.is_open:
-            raise BrokerError(f"NATS took no message for the subject {self._url.path}: {self._error}")
+            raise BrokerError(f"NATS did not accept a message for the subject {self._url.path}: {self._error}")
 
     async def _to_stream(self, message: Message) -> None:
         subject, unique = self._url.path, f"{message.id}_{message.generation:x}" if message.generation else message.id
-        known, wait_s = self._stream, 0.8 * BROKER_WAIT_S  # before our own timeout, which knows no reason
-        advice = "add it to a stream, or add ?jetstream=off to the URL to reach only the present subscribers"
-        missing = f"no stream of JetStream takes the subject {subject}; {advice}"
+        known, wait_s = self._stream, 0.8 * BROKER_WAIT_S  # shorter than our timeout, which cannot report a cause
+        advice = "add the subject to a stream, or add ?jetstream=off to the URL to reach only the current subscribers"
+        missing = f"no JetStream stream captures the subject {subject}; {advice}"
         if time.monotonic() < known.missing_until:
             if not (name := await self._listed_stream(wait_s)):
                 raise BrokerError(missing)
             if await self._is_silent(name):
-                raise BrokerError(f"the stream {name} has no_ack; turn that off, or add ?jetstream=off to the URL")
+                raise BrokerError(
+                    f"the stream {name} has the option no_ack; turn it off, or add ?jetstream=off to the URL"
+                )
         known.missing_until = 0.0
         try:
             headers = {"Nats-Msg-Id": unique, "id": message.id}
             await self._client.jetstream(timeout=wait_s).publish(subject, message.body, headers=headers)
         except NoStreamResponseError:
             raise BrokerError(missing) from None
-        except TimeoutError:  # the server reports a missing permission apart from the request
+        except TimeoutError:  # also a denied publish, whose error arrives separately from the request
             is_refused = f'publish to "{subject.lower()}"' in str(self._error).lower()
             if known.is_listed is not False and not is_refused and await self._responds():
                 known.missing_until = time.monotonic() + RETRY_S
-            cause = self._error if is_refused else f"if the subject has none, {advice}"
+            cause = self._error if is_refused else f"if the subject has no stream, {advice}"
             raise TimeoutError(f"no stream has acknowledged a message for the subject {subject}: {cause}") from None
         if known.is_listed is None:
             known.is_listed = False
@@ -153,17 +160,21 @@ class _Connection:
                 known.is_listed = bool(await self._listed_stream(0.1 * BROKER_WAIT_S))
 
     async def _listed_stream(self, wait_s: float) -> str:
-        """The name of the subject's stream, or "". Raises TimeoutError, also if a permission is missing."""
+        """Return the name of the subject's stream, or "". Raises TimeoutError on a timeout or if the lookup is not
+        permitted."""
         try:
             return await self._client.jetstream(timeout=wait_s).find_stream_name_by_subject(self._url.path)
         except TimeoutError:
-            cause = self._error or "the server is silent"
-            raise TimeoutError(f"no stream has acknowledged a message, and {_LOOKUP} shows none: {cause}") from None
+            cause = self._error or "the server did not respond"
+            raise TimeoutError(
+                f"no stream has acknowledged a message, and the lookup {_LOOKUP} found no stream: {cause}"
+            ) from None
         except Error:
             return ""
 
     async def _is_silent(self, stream: str) -> bool:
-        """Whether a stream is known to acknowledge no message. The user may lack the permission to ask."""
+        """Return whether a stream is known to have `no_ack` set. Returns False if the user may not read its
+        configuration."""
         with suppress(TimeoutError, Error):
             return (await self._client.jetstream(timeout=0.1 * BROKER_WAIT_S).stream_info(stream)).config.no_ack
         return False

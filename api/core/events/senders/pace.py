@@ -1,11 +1,13 @@
-"""Sends no more to a target than it can take. All buckets of a target share one pace. All values are chosen.
+"""Adapts the send rate to what a target can handle. All buckets of a target share one rate. The constants are not
+measured.
 
 Rules:
-* The number of messages in progress begins at `FIRST`. It grows as far as a target with a single worker would still
-  respond in time: a message that has timed out stays in that worker's queue, where it delays its own repetition.
-* A sign of overload halves that number, once for each message. So a message that always fails slows no others for long.
-* A target that asks for a pause gets nothing during it. The spacing of messages then doubles, and shrinks again with
-  each success, which finds the rate of a target that does not state it.
+* The number of messages in flight starts at `FIRST`. It grows only as far as a target with a single worker would still
+  respond in time, because a message that has timed out stays in that worker's queue and delays its own retry.
+* A sign of overload halves that number, but only once per message. So a message that always fails does not slow down
+  the others for long.
+* A target that requests a pause receives nothing during the pause. The interval between messages then doubles, and
+  shrinks again with each success. This finds the rate limit of a target that does not state it.
 """
 
 import trio
@@ -20,18 +22,22 @@ _TIMEOUT_SHARE = 0.75
 """The share of the timeout that messages may spend in the target's queue."""
 
 _GROWTH_MIN = 0.05
-"""The growth for each timely success, so that a slow target with many workers also gets additional messages."""
+"""The minimum increase in concurrency per timely success, so that a slow target with many workers also gets more
+messages."""
 
 _SPACING_S_MIN, _SPACING_S_MAX, _SPACING_KEPT = 0.005, 2.0, 0.95
 
 _WAIT_S_MAX = 5.0
-"""In a longer pause a message fails at once, so that each bucket shows the cause, and `target skip` takes effect."""
+"""The longest time that a message waits for a pause to end.
+
+In a longer pause the message fails immediately, so that each bucket shows the cause and `target skip` takes effect.
+"""
 
 _REMEMBERED_MAX = 1000
 
 
 class Overloaded(Unavailable):
-    """A failure after which the target needs fewer messages, and none during the `pause`."""
+    """A failure which means that the target should get fewer messages, and none at all during `pause`."""
 
     def __init__(self, code: str, message: str, pause: Backoff | None = None) -> None:
         super().__init__(code, message)
@@ -39,7 +45,10 @@ class Overloaded(Unavailable):
 
 
 class Paced:
-    """A sender that passes at most `parallel_max` messages at once to another, which waits `timeout_s` for each."""
+    """Wraps a sender and adapts its rate, with at most `parallel_max` messages in flight.
+
+    `timeout_s` is the wrapped sender's timeout for each message.
+    """
 
     def __init__(self, sender: Sender, parallel_max: int, timeout_s: float) -> None:
         self._sender = sender
@@ -49,10 +58,10 @@ class Paced:
         self._running = 0
         self._turn = trio.StrictFIFOLock()
         self._ended = trio.lowlevel.ParkingLot()
-        self._overloading: set[str] = set()  # ids of messages
+        self._overloading: set[str] = set()  # ids of the messages that already caused a slowdown
         self._spacing_s = 0.0
         self._next_at = self._paused_at = trio.current_time()
-        self._pauses = 0  # since the last success
+        self._pauses = 0  # number of pauses since the last success
         self._cause = "", ""
 
     async def send(self, message: Message) -> None:
@@ -101,7 +110,7 @@ class Paced:
             self._parallel = max(1.0, self._parallel / 2)
         if error.pause is None:
             return
-        if began >= self._paused_at:  # messages that were in progress together cause one pause
+        if began >= self._paused_at:  # concurrent messages count as a single pause
             if not self._pauses:
                 self._spacing_s = min(2 * max(self._spacing_s, 2 * _SPACING_S_MIN), _SPACING_S_MAX)
             self._pauses, self._paused_at = self._pauses + 1, trio.current_time()

@@ -1,7 +1,8 @@
-"""Messages to a list or a hash in Redis or Valkey. A reply without an error acknowledges a message.
+"""Sends messages to a list or a hash in Redis or Valkey. Any reply that is not an error acknowledges the message.
 
-A list gets each event at its end. A hash has the latest event of each object under `BUCKET/KEY`, until the object is
-deleted. Every command here has a reply of one line (Redis serialization protocol, version 2), so no library is needed.
+In a list, each event is appended. In a hash, the field `BUCKET/KEY` holds the latest event of each object, until the
+object is deleted. Every command used here has a one-line reply (Redis serialization protocol, version 2), so no library
+is needed.
 """
 
 import asyncio
@@ -28,16 +29,17 @@ def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
 def check(destination: Destination) -> BrokerUrl:
     url = parse_url(destination.url, form=_FORM, port=6379, options=["list", "hash"])
     if len(url.options) != 1 or not all(url.options.values()):
-        raise invalid_url("it needs either a list or a hash", _FORM)
+        raise invalid_url("it must specify either a list or a hash", _FORM)
     if not re.fullmatch("[0-9]{0,9}", url.path):
         raise invalid_url("the database must be a number", _FORM)
     return url
 
 
 def command_for(message: Message, structure: str, key: str) -> tuple[str | bytes, ...]:
-    """The command that stores a message in a `list` or a `hash`.
+    """Return the Redis command that stores a message in a `list` or a `hash`.
 
-    Readers of a hash or of MinIO's format expect only events, so a test or a notice just checks the type of the key.
+    Consumers of a hash or of MinIO's format expect only events. So for a test event or a gap notice, the command only
+    checks the type of the key.
     """
     body = msgspec.json.decode(message.body)
     if structure == "list" and "EventName" not in body:
@@ -56,7 +58,7 @@ class _Connection:
         self._destination = destination
         self._url = check(destination)
         self._writer: asyncio.StreamWriter | None = None
-        self._replies: deque[asyncio.Future[str]] = deque()  # in the order of the commands
+        self._replies: deque[asyncio.Future[str]] = deque()  # pending replies, in command order
         self.is_open = False
 
     async def open(self) -> None:
@@ -87,7 +89,8 @@ class _Connection:
         if not re.fullmatch(r"\+OK|:[0-9]+", line):
             if line.startswith("-READONLY"):  # after a failover, a new connection may reach the new primary
                 self.is_open = False
-            reason = line.partition(", with args")[0].lstrip("-")[:300]  # the arguments may be a password
+            # Drops the echoed arguments, which may include a password.
+            reason = line.partition(", with args")[0].lstrip("-")[:300]
             raise BrokerError(f"Redis did not accept {encoded[0].decode()}: {reason}")
 
     async def _read_replies(self, reader: asyncio.StreamReader) -> None:

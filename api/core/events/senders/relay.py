@@ -1,6 +1,7 @@
-"""Leads the connection of a broker's library through the proxy. Neither pika nor nats-py takes an open socket.
+"""Routes a broker library's connection through the HTTP proxy, because neither pika nor nats-py accepts an open socket.
 
-The library connects to a port on loopback, which accepts once. TLS still ends at the library and at the broker.
+The library connects to a loopback port, which accepts a single connection. TLS still runs end to end between the
+library and the broker.
 """
 
 import asyncio
@@ -18,7 +19,10 @@ from cluster.ports import join_listen
 
 @asynccontextmanager
 async def route_to(host: str, port: int) -> AsyncIterator[tuple[str, int]]:
-    """The host and port at which one connection reaches a server, if it begins within this context. Raises OSError."""
+    """Yield the host and port to connect to in order to reach a server, through the proxy if one is configured.
+
+    The address is valid for one connection, which must be opened inside this context. Raises OSError.
+    """
     if proxy_for(f"//{join_listen(host, port)}") is None:
         yield host, port
         return

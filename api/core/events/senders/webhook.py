@@ -1,10 +1,10 @@
-"""Posts each message to a URL, signed as the specification Standard Webhooks 1.0 says. Only a status 2xx acknowledges.
+"""Posts each message to a URL, signed according to Standard Webhooks 1.0. Only a 2xx status acknowledges a message.
 
-A redirect is not followed, because only operators choose the addresses that the cluster calls. Errors name neither the
-path nor the query of the URL, which may be secrets.
+Redirects are not followed, because only operators may choose the addresses that the cluster calls. Errors omit the path
+and the query of the URL, which may contain secrets.
 
-The requests are written here, and httptools parses the responses: a general HTTP client took about 1 ms of CPU for each
-request (httpx2, measured), which would limit all targets together to 1,000 events a second.
+This module builds the requests itself, and parses the responses with httptools. A general HTTP client took about 1 ms
+of CPU per request (httpx2, measured), which would limit all targets together to 1,000 events a second.
 """
 
 import binascii
@@ -34,25 +34,25 @@ from cluster.outside_proxy import proxy_for
 from cluster.text import human_seconds
 
 CONNECTIONS_MAX = 32
-"""The most requests in progress to one webhook (1,000 events a second if it responds within 30 ms)."""
+"""The maximum number of concurrent requests to one webhook (1,000 events a second if it responds within 30 ms)."""
 
 RESPONSE_S = 15.0
 """How long a webhook may take to respond. Standard Webhooks recommends 15 to 30 s."""
 
 RESPONSE_BYTES_MAX = 64 * KIB
-"""What is read of a response. A longer body only costs the connection."""
+"""The maximum number of bytes read from a response. A longer body is not an error, but the connection is closed."""
 
 RETRY_AFTER_S_MAX = 3600.0
-"""The longest pause that a webhook can ask for."""
+"""The longest pause that a webhook can request with Retry-After."""
 
 _RATE_LIMITED, _GONE = Backoff(0.25, 30.0), Backoff(60.0, 600.0)
-"""The pauses after the statuses 429 and 410, unless the response has Retry-After."""
+"""The backoff after the statuses 429 and 410, used if the response has no Retry-After header."""
 
 _BODY_S = 1.0
-"""How long the body of a response may follow its status, if the connection is to be used again."""
+"""How long to wait for a response's body after its headers. If the body takes longer, the connection is not reused."""
 
 _IDLE_S_MAX = 30.0
-"""An older idle connection is not used, because a firewall may have dropped it without notice."""
+"""The maximum idle time of a connection that is reused. A firewall may have silently dropped an older one."""
 
 _SECRET_PREFIX = "whsec_"  # noqa: S105 - not a secret
 _VISIBLE = re.compile(r"[!-~]*")
@@ -64,19 +64,24 @@ def new_signing_secret() -> str:
 
 
 def check(destination: Destination) -> None:
-    """Raises Refused (InvalidArgument)."""
+    """Check a webhook's URL, token, certificates and signing secret. Raises Refused (InvalidArgument) if one is
+    invalid."""
     if not _VISIBLE.fullmatch(destination.url):
-        raise Refused("InvalidArgument", "a webhook's URL must be ASCII without spaces; percent-encode the rest")
+        raise Refused(
+            "InvalidArgument", "a webhook's URL must be ASCII without spaces; percent-encode all other characters"
+        )
     if not destination.user and not _VISIBLE.fullmatch(destination.secret.replace(" ", "")):
         raise Refused("InvalidArgument", "a webhook's token must be printable ASCII")
     if (destination.ca or destination.certificate) and not destination.url.startswith("https:"):
-        raise Refused("InvalidArgument", "certificates need a URL that begins with https://")
+        raise Refused(
+            "InvalidArgument", "a webhook with a CA or client certificate needs a URL that begins with https://"
+        )
     _signing_key(destination.signing_secret)
 
 
 @asynccontextmanager
 async def connect(destination: Destination) -> AsyncIterator[Sender]:
-    """A sender that keeps its connections open."""
+    """Yield a webhook sender that keeps its connections open between requests."""
     is_secure = destination.url.startswith("https:")
     tls = await trio.to_thread.run_sync(tls_context, destination.ca, destination.certificate) if is_secure else None
     webhook = _Webhook(destination, tls)
@@ -91,11 +96,12 @@ def _signing_key(secret: str) -> bytes:
         key = b64decode(secret.removeprefix(_SECRET_PREFIX), validate=True)
         if 24 <= len(key) <= 64:
             return key
-    raise Refused("InvalidArgument", f"a signing secret is {_SECRET_PREFIX} followed by 24 to 64 bytes in base64")
+    raise Refused("InvalidArgument", f"a signing secret must be {_SECRET_PREFIX} followed by 24 to 64 bytes in base64")
 
 
 class _Response:
-    """A response as httptools reports it. `status` is 0 until the head of a final response is complete."""
+    """Collects a response from the httptools callbacks. `status` is 0 until the headers of a final (non-1xx) response
+    are complete."""
 
     def __init__(self) -> None:
         self.parser = httptools.HttpResponseParser(self)
@@ -111,7 +117,7 @@ class _Response:
 
     def on_headers_complete(self) -> None:
         status = self.parser.get_status_code()
-        if self.status:  # a second response, so later ones could not be matched with their requests
+        if self.status:  # an unexpected second response: the connection is out of sync and cannot be reused
             self.keeps_alive = False
         elif status >= 200:
             self.status, self.keeps_alive = status, self.parser.should_keep_alive()
@@ -121,7 +127,7 @@ class _Response:
 
 
 class _Connection:
-    """A connection of HTTP/1.1. It closes itself unless it can carry another request."""
+    """An HTTP/1.1 connection. It closes itself after a request unless it can be reused."""
 
     def __init__(self, plain: trio.SocketStream, context: ssl.SSLContext | None, host: str) -> None:
         self._socket = plain.socket
@@ -149,7 +155,8 @@ class _Connection:
         return response
 
     def is_fresh(self) -> bool:
-        """Whether the connection was used lately, and nothing has arrived since, such as its end."""
+        """Return whether an idle connection can be reused: it was used recently, and has received neither data nor EOF
+        since."""
         is_recent = self.idle_since is not None and trio.current_time() < self.idle_since + _IDLE_S_MAX
         return is_recent and not self._socket.is_readable()
 
@@ -163,7 +170,7 @@ class _Connection:
             raise ConnectionError("the connection was closed without a response")
         response.parser.feed_data(data)
         if not response.status and response.size > RESPONSE_BYTES_MAX:
-            raise ConnectionError(f"the head of the response has more than {RESPONSE_BYTES_MAX} bytes")
+            raise ConnectionError(f"the response headers have more than {RESPONSE_BYTES_MAX} bytes")
         response.keeps_alive &= response.size <= RESPONSE_BYTES_MAX
         response.is_complete |= bool(response.status) and not response.keeps_alive
 
@@ -174,7 +181,8 @@ class _Webhook:
         self._context = context
         self._place, self._host, self._port = url.netloc, url.hostname or "", url.port or (443 if context else 80)
         self._key = _signing_key(destination.signing_secret)
-        self._proxy = None if context else proxy_for(destination.url)  # many proxies open tunnels only for HTTPS
+        # Many proxies allow CONNECT tunnels only for HTTPS.
+        self._proxy = None if context else proxy_for(destination.url)
         origin, login = (f"http://{url.netloc}", self._proxy.header_lines) if self._proxy else ("", "")
         self._head = (
             f"POST {origin}{url.path or '/'}{'?' if url.query else ''}{url.query} HTTP/1.1\r\nHost: {url.netloc}\r\n"
@@ -209,7 +217,7 @@ class _Webhook:
         while self._idle and not self._idle[-1].is_fresh():
             self._idle.pop().close()
         if self._idle:
-            with suppress(*_FAILURES):  # the server may have closed the idle connection at this moment
+            with suppress(*_FAILURES):  # the server may have just closed the idle connection
                 return await self._exchange(self._idle.pop(), request)
         plain = await (open_proxy(self._proxy) if self._proxy else open_stream(self._host, self._port))
         return await self._exchange(_Connection(plain, self._context, self._host), request)
@@ -228,12 +236,12 @@ def _failure(place: str, response: _Response) -> Unavailable:
     text = f"{place} responded with the status {status}"
     if status == 410:
         remedy = "give the target another URL with `trilith target set`, or remove it with `trilith target remove`"
-        return Overloaded("TargetFailed", f"{text}, so it wants no more events; {remedy}", _GONE)
+        return Overloaded("TargetFailed", f"{text}, which means that it accepts no more events; {remedy}", _GONE)
     if 300 <= status < 400:
         remedy = "give the target the new URL with `trilith target set`"
         return Unavailable("TargetFailed", f"{text}; redirects are not followed, so {remedy}")
     if pause_s := min(retry_after_s(response.retry_after) or 0, RETRY_AFTER_S_MAX):
-        text += f", and asks for a pause of {human_seconds(pause_s)}"
+        text += f", and requested a pause of {human_seconds(pause_s)}"
         return Overloaded("TargetFailed", text, Backoff(pause_s, pause_s))
     if status == 429:
         return Overloaded("TargetFailed", f"{text}, so events are sent more slowly", _RATE_LIMITED)
@@ -247,18 +255,18 @@ def _authorization(destination: Destination) -> str:
         return f"Authorization: Basic {b64encode(f'{destination.user}:{destination.secret}'.encode()).decode()}\r\n"
     if not destination.secret:
         return ""
-    scheme = "" if " " in destination.secret else "Bearer "  # a token such as `Splunk 1234` names its own scheme
+    scheme = "" if " " in destination.secret else "Bearer "  # a token such as `Splunk 1234` includes its own scheme
     return f"Authorization: {scheme}{destination.secret}\r\n"
 
 
 def _reason(error: BaseException) -> str:
-    """The cause of a failure in the words of the operating system or of TLS."""
+    """Return the root cause of a failure, using the error text of the operating system or the TLS library."""
     if isinstance(error, httptools.HttpParserError | httptools.HttpParserUpgrade):
         return "the response is not HTTP"
     if isinstance(error, BaseExceptionGroup):  # one error for each address of the host
         return _reason(error.exceptions[0])
     if error.__cause__ is not None:
         return _reason(error.__cause__)
-    if isinstance(error, ConnectionError) and error.errno:  # trio's text repeats the address
+    if isinstance(error, ConnectionError) and error.errno:  # avoids trio's message, which repeats the address
         return os.strerror(error.errno)
     return getattr(error, "strerror", None) or str(error)

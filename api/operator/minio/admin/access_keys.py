@@ -1,7 +1,7 @@
-"""`mc admin accesskey` and `mc admin user svcacct`. A service account of MinIO is an additional access key of a user.
+"""`mc admin accesskey` and `mc admin user svcacct`. A MinIO service account is an additional access key of a user.
 
-The root key cannot have additional keys. So each of its service accounts belongs to a separate administrator, which has
-the name of the access key and the path `OF_ROOT`. The name of a service account is stored in brackets before its
+The root user cannot have additional keys. So each of its service accounts belongs to a separate administrator user, who
+is named after the access key and has the path `OF_ROOT`. The name of a service account is stored in brackets before its
 description.
 """
 
@@ -52,14 +52,17 @@ class _KeyChange(msgspec.Struct, rename="camel"):
 
 
 async def find_key(admin: AdminRequest, access_key: str) -> IdentityFound | None:
-    """An access key of any account, without a decision."""
+    """Look up an access key in any account, without an authorization check. Returns None if it does not exist."""
     with suppress_refused("NoSuchAccessKey"):
         return await admin.read(GetIdentity(access_key))
     return None
 
 
 async def new_key(admin: AdminRequest, user: str, chosen: Credentials) -> AccessKey:
-    """The row of a key that the client has chosen. Raises Refused (InvalidArgument, AccessDenied, KeyExists)."""
+    """Validate and authorize credentials that the client has chosen, and return the AccessKey to store.
+
+    Raises Refused (InvalidArgument, AccessDenied, KeyExists).
+    """
     sealed = _seal(admin, chosen)
     await admin.iam("CreateAccessKey").authorize(admin.entity("user", user))
     if chosen.access_key in (admin.root, admin.root_key) or await find_key(admin, chosen.access_key):
@@ -68,14 +71,16 @@ async def new_key(admin: AdminRequest, user: str, chosen: Credentials) -> Access
 
 
 def new_secret(admin: AdminRequest, key: AccessKey, secret: str) -> bytes | None:
-    """The sealed secret, or None if the key has it already. Raises Refused (InvalidArgument)."""
+    """Validate and encrypt a new secret for a key. Returns None if it is unchanged. Raises Refused
+    (InvalidArgument)."""
     sealed = _seal(admin, Credentials(key.access_key, secret))
     present = admin.parts.iam.sealer.unseal(key.sealed_secret, key.access_key)
     return None if hmac.compare_digest(secret.encode(), present.encode()) else sealed
 
 
 async def add(admin: AdminRequest, external: ExternalUser | None = None) -> object:
-    """Add a key for this external user, or else for the user that the call names."""
+    """Create a service account for the external user if one is given, otherwise for the user that the call
+    specifies."""
     new, generated = admin.json(NewKey), random_credentials()
     chosen = Credentials(new.access_key or generated.access_key, new.secret_key or generated.secret_key)
     parent = stand_in_name(external) if external else new.target_user or _own_name(admin)
@@ -94,7 +99,7 @@ async def add(admin: AdminRequest, external: ExternalUser | None = None) -> obje
             advice = "Use `trilith key add` for the user, or rename one of them"
             raise Refused("InvalidArgument", f"{parent!r} is the name of both the root user and another user. {advice}")
         found = await admin.find("user", user)
-        is_left_over = found is not None and found.entity.path == OF_ROOT  # by a call that failed
+        is_left_over = found is not None and found.entity.path == OF_ROOT  # left behind by an earlier call that failed
         if not is_left_over or (await admin.read(ListAccessKeys(admin.entity("user", user)))).keys:
             await create_user(admin.iam("CreateUser", UserName=user, Path=OF_ROOT))
         await attach("user", admin.iam("AttachUserPolicy", UserName=user, PolicyArn=ADMINISTRATOR))
@@ -160,7 +165,7 @@ async def _list_many(admin: AdminRequest) -> object:
 
 
 async def keys_by_user(admin: AdminRequest, parents: Iterable[str]) -> dict[str, dict[str, object]]:
-    """The keys of these users, as far as the call's `listType` asks for them."""
+    """Return the service accounts of each of these users, filtered by the call's parameter `listType`."""
     if admin.query.get("listType") == ["sts-only"]:
         raise Refused("NotImplemented", "Temporary credentials are not stored, so they cannot be listed.")
     keys = {parent: await _keys_of(admin, parent) for parent in dict.fromkeys(parents)}
@@ -183,7 +188,10 @@ async def _keys_of(admin: AdminRequest, parent: str) -> list[dict[str, object]]:
 
 
 async def _named(admin: AdminRequest, action: str) -> IdentityFound:
-    """The key that the call names. Raises Refused (AccessDenied, NoSuchAccessKey)."""
+    """Authorize an action on the service account in the parameter `accessKey`, and return that account.
+
+    Raises Refused (AccessDenied, NoSuchAccessKey).
+    """
     access_key = admin.text("accessKey")
     found = await find_key(admin, access_key)
     if found is None or not _is_service_account(admin, found):
@@ -202,7 +210,7 @@ def _parent(admin: AdminRequest, user: User) -> str:
 
 
 def _own_name(admin: AdminRequest) -> str:
-    """The user of MinIO that the caller stands for; empty for a role."""
+    """Return the caller's user name as MinIO's clients see it, or an empty string for a role."""
     caller = admin.call.principal.caller
     is_root = caller.kind == "root" or f":user{OF_ROOT}" in caller.arn
     return admin.root_key if is_root else admin.call.principal.user_name
@@ -227,7 +235,7 @@ def _description(name: str, description: str) -> str:
 
 
 def name_and_description(stored: str) -> tuple[str, str]:
-    """The two fields of a service account that the stored description of a key has."""
+    """Split a key's stored description into the name and the description of a service account."""
     named = _NAMED.fullmatch(stored)
     return (named[1], named[2]) if named else ("", stored)
 
@@ -239,7 +247,10 @@ def _seal(admin: AdminRequest, chosen: Credentials) -> bytes:
 
 
 def _expiry_ms(admin: AdminRequest, text: str | None) -> int | None:
-    """Clients write the year 1 or 1970 for a key that never expires."""
+    """Parse an expiration time into milliseconds. Returns None if it is absent, and 0 if the key never expires.
+
+    Clients send the year 1 or 1970 for a key that never expires.
+    """
     if not text:
         return None
     time_ms = parse_iso_ms(text)
@@ -249,14 +260,20 @@ def _expiry_ms(admin: AdminRequest, text: str | None) -> int | None:
 
 
 def _note_duration(admin: AdminRequest, expires_ms: int) -> None:
-    """Policies can limit how long a key lasts. A key without an expiry lasts longer than any limit."""
+    """Set the condition key `svc:DurationSeconds`, with which policies can limit the lifetime of a key.
+
+    A key without an expiry exceeds every limit.
+    """
     seconds = int(expires_ms / 1000 - admin.parts.iam.now()) if expires_ms else 1 << 63
     admin.facts = {**admin.facts, "svc:durationseconds": str(seconds)}
 
 
 async def _policy(admin: AdminRequest, document: dict[str, Any] | None, if_bare: str | None = None) -> str | None:
-    """With an empty document, a key has all permissions of its user. `if_bare` is the result for a document with a
-    version and no statements: in MinIO it gives a new key no permissions, and does not change an existing key."""
+    """Translate a service account's MinIO policy into the text to store. Returns None if there is no document.
+
+    An empty document gives the key all permissions of its user. `if_bare` is the result for a document with a version
+    but no statements: in MinIO, such a document gives a new key no permissions, and leaves an existing key unchanged.
+    """
     if document is None:
         return None
     if not any(document.values()):

@@ -1,4 +1,5 @@
-"""The action of MinIO that decides each call. A policy of MinIO that allows this action allows the whole call."""
+"""Maps each admin call to the MinIO action that authorizes it. A MinIO policy that allows the action allows the entire
+call."""
 
 import re
 from collections.abc import Mapping
@@ -41,11 +42,14 @@ _ACTIONS = {
     "/minio/kms/v1/key/status": "kms:KeyStatus",
     "/minio/kms/v1/status": "kms:Status",
 }
-"""By a pattern for the end of the path. Of several actions, any one allows or denies the call."""
+"""The MinIO actions for each call, keyed by a regex for the end of the call's path.
+
+If a call has several actions, any one of them can allow or deny it.
+"""
 
 
 def call_facts(name: str, query: Mapping[str, list[str]]) -> Facts:
-    """The condition keys that say which call a request is."""
+    """Return the condition keys that identify which MinIO admin call a request is."""
     names = next((actions for pattern, actions in _ACTIONS.items() if re.fullmatch(pattern, name)), "")
     key = {CALL_KEY: query["key-id"][0]} if "key-id" in query else {}
     return {CALL: tuple(one if ":" in one else f"admin:{one}" for one in names.split()), **key}

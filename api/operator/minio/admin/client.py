@@ -12,16 +12,20 @@ _ERROR_BYTES_MAX = 64 * 1024
 
 
 class AdminClient(S3Client):
-    """Calls MinIO's admin API, and S3."""
+    """An S3 client that can also call MinIO's admin API."""
 
     def admin(self, route: str, body: bytes | dict[str, object] = b"", /, **query: str) -> bytes:
-        """Make a call such as `PUT add-user`. A dictionary is sent as encrypted JSON. Raises as `call`."""
+        """Make an admin call such as `PUT add-user`, and return the response body. A dictionary is sent as encrypted
+        JSON.
+
+        Raises the same errors as `call`.
+        """
         method, name = route.split()
         data = body if isinstance(body, bytes) else encrypt(self._access.secret_key, json.dumps(body).encode())
         return self.send(method, f"{_ROOT}v3/{name}", data, query).body()
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
-        """The admin API has its errors in JSON."""
+        """Convert an error response to an exception. The admin API returns its errors as JSON rather than XML."""
         if not target.startswith(_ROOT):
             return super().error_of(method, target, response)
         try:

@@ -1,9 +1,10 @@
-"""`mc admin config`. Its keys are stored as MinIO's variables, and translated as `trilith server` translates those.
+"""`mc admin config`. Its keys are stored as MinIO variables, and translated in the same way as by `trilith server`.
 
-* A change is in force on this host when the call returns. Other hosts follow as after `trilith settings set`.
-* A change touches only the settings and targets of its subsystem.
-* A variable of the start wins over a stored key, as in MinIO.
-* Keys that only tune MinIO are stored without effect. A protection or a service that Trilith lacks is refused.
+* A change is in effect on this host when the call returns. It reaches other hosts as `trilith settings set` does.
+* A change affects only the settings and targets of its subsystem.
+* An environment variable set at startup overrides a stored key, as in MinIO.
+* Keys that only tune MinIO are stored but have no effect. Enabling a protection or a service that Trilith lacks is
+  refused.
 """
 
 import re
@@ -42,25 +43,31 @@ from cluster.local.supervisor import wait_until_stored
 from cluster.node_keys.host_keys import reloaded
 
 APPLIED = (("x-minio-config-applied", "true"),)
-"""Tells `mc` that the change needs no restart."""
+"""The response header that informs `mc` that a change needs no restart."""
 
-_STORED_BYTES_MAX = 64 * KIB  # some hundred sections
+_STORED_BYTES_MAX = 64 * KIB  # enough for a few hundred sections
 _SERVICE = re.compile(rf"{PREFIX}((NOTIFY|IDENTITY|LAMBDA|LOGGER)_[A-Z]+_ENABLE.*|IDENTITY_PLUGIN_URL)")
 _FILE_KEY = re.compile(r"client_(tls_)?(cert|key)|cert_authority|user_credentials")
 _PREFIXES = {"site": ("SITE", "REGION"), "region": ("SITE", "REGION"), "compression": ("COMPRESS",)}
 _PREFIXES |= {subsystem: ("NOTIFY",) for subsystem in lines.KEYS if subsystem.startswith("notify_")}
-"""The variables that are translated with a subsystem: its older names, and all targets, whose ids may collide."""
+"""The variable prefixes that are translated together with each subsystem.
+
+They include the subsystem's older names and, for notifications, all kinds of targets, because their ids may collide.
+"""
 
 
 async def sections(admin: AdminRequest) -> Sections:
-    """The sections in force, without their secrets. Raises Refused (AccessDenied)."""
+    """Return the configuration sections that are in effect, without their secrets. Raises Refused (AccessDenied)."""
     await _authorize(admin)
     found = await trio.to_thread.run_sync(read_stored, admin.parts.config) | handed_over().variables
     return {name: lines.without_secrets(pairs) for name, pairs in lines.sections_of(found).items()}
 
 
 async def change(admin: AdminRequest, name: str, pairs: Mapping[str, str] | None) -> None:
-    """Set keys of a section, or remove the section. Raises Refused (AccessDenied, BadConfig, NoSuchConfig)."""
+    """Set keys in a configuration section, or remove the section if `pairs` is None.
+
+    Raises Refused (AccessDenied, BadConfig, NoSuchConfig).
+    """
     await _authorize(admin)
     async with _changing(admin, name) as stored:
         if pairs is None:
@@ -70,7 +77,10 @@ async def change(admin: AdminRequest, name: str, pairs: Mapping[str, str] | None
 
 
 async def _authorize(admin: AdminRequest) -> None:
-    """Settings choose who signs in, and where the audit log goes. Only MinIO lets others than root change that."""
+    """Check that the caller may manage settings, which requires root unless `s3.like_minio` is set.
+
+    The settings control who can sign in and where the audit log goes. MinIO lets other administrators change them.
+    """
     await admin.administer("trilith:ManageSettings")
     if not admin.parts.config.s3.like_minio:
         await admin.administer("")
@@ -78,8 +88,11 @@ async def _authorize(admin: AdminRequest) -> None:
 
 @asynccontextmanager
 async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str, str]]:
-    """Let the caller edit the stored variables, and put the result in force. The named sections are applied even if
-    they stay the same, because another command may have changed their settings."""
+    """Yield the stored variables for the caller to edit, then store and apply the result.
+
+    The sections in `names` are applied even if they are unchanged, because another command may have changed their
+    settings.
+    """
     meta, run = admin.parts.iam.meta, trio.to_thread.run_sync
     try:
         config = await run(reloaded, admin.parts.config)
@@ -91,10 +104,12 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
             yield (after := dict(before))
             content = msgspec.json.encode(after := {name: value for name, value in after.items() if value})
             if len(content) > _STORED_BYTES_MAX:
-                raise Refused("BadConfig", f"all keys together may have {_STORED_BYTES_MAX} bytes")
+                raise Refused(
+                    "BadConfig", f"the stored configuration must not exceed {_STORED_BYTES_MAX} bytes in total"
+                )
             added = lines.sections_of(dict(after.items() - before.items()))
             if any(_FILE_KEY.fullmatch(key) for pairs in added.values() for key in pairs):
-                await admin.administer("")  # the cluster's own keys are files too
+                await admin.administer("")  # root only: a file path could expose the cluster's own keys
             touched = {*names, *lines.sections_of(dict(after.items() ^ before.items()))}
             values, targets = await run(_translate, config, before, after, touched)
             began = trio.current_time()
@@ -104,7 +119,7 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
             items = {SETTING + key: msgspec.json.encode(value) for key, value in values.items()}
             items[MINIO_CONFIG] = encode_contents([content])
             if values:
-                keep_ports()  # this process may notice the new settings before it gets the signal
+                keep_ports()  # this process may load the new settings before it receives the restart signal
             if synced:
                 recipient = await run(own_recipient, config)
                 files = await share(config, meta, recipient, items, synced.files.versions)
@@ -122,7 +137,10 @@ async def _changing(admin: AdminRequest, *names: str) -> AsyncIterator[dict[str,
 def _translate(
     config: Config, before: dict[str, str], after: dict[str, str], names: set[str]
 ) -> tuple[dict[str, Any], dict[str, Target | None]]:
-    """The settings and the targets that the named sections change. None removes one. Raises Refused, OSError."""
+    """Return the Trilith settings and the targets that change with these sections. A value of None removes the entry.
+
+    Raises Refused, OSError.
+    """
     subsystems = {name.partition(":")[0] for name in names}
     prefixes = tuple(PREFIX + prefix for one in subsystems for prefix in _PREFIXES.get(one, (one.upper(),)))
 
@@ -130,12 +148,12 @@ def _translate(
         return {name: value for name, value in variables.items() if name.startswith(prefixes)}
 
     given = within(handed_over().variables)
-    # The files of a previous target may be gone, and only its name is needed.
+    # Ignore the file paths of previous targets: the files may be gone, and only the targets' names are needed.
     without_files = {name: value for name, value in within(before).items() if not _FILE_KEY.search(name.lower())}
     old, new = Variables(given, without_files), Variables(given, within(after))
     values: dict[str, Any] = dict.fromkeys(old_values := given_settings(old)) | given_settings(new)
     del values["s3.like_minio"]
-    if "oidc" in values:  # this one setting also has the issuers of `trilith settings set`
+    if "oidc" in values:  # keep the issuers that were added with `trilith settings set`
         own = values["oidc"] or []
         issuers = {one["issuer"] for one in (*old_values.get("oidc", ()), *own)}
         values["oidc"] = [*(one for one in setting_value(config, "oidc") if one["issuer"] not in issuers), *own] or None
@@ -146,13 +164,16 @@ def _translate(
     refuse_less_parity(given_parity(new), config.copies, config.coded)
     for name in filter(_SERVICE.fullmatch, new.unused):
         if name in after and parse_switch(after[name]) is not False:
-            raise Refused("NotImplemented", f"This server has no {', '.join(lines.sections_of({name: ''}))}.")
+            raise Refused("NotImplemented", f"This server does not support {', '.join(lines.sections_of({name: ''}))}.")
     wanted = change_settings(config, values, write=False)
     return {key: values[key] for key in values if setting_value(wanted, key) != setting_value(config, key)}, targets
 
 
 async def _try_sign_in(old: Config, new: Config) -> None:
-    """Raises Refused (BadConfig) if a changed directory or issuer does not work, because nobody could sign in."""
+    """Test a changed LDAP directory or OpenID Connect issuer, so that a mistake does not lock everybody out.
+
+    Raises Refused (BadConfig) if it does not work.
+    """
     try:
         for url in new.ldap.urls if new.ldap != old.ldap else ():
             await trio.to_thread.run_sync(Directory(new).check, url)
@@ -179,7 +200,7 @@ async def _remove_target(admin: AdminRequest, name: str) -> None:
     try:
         await admin.parts.targets.remove(name, admin.call, force=False)
     except Refused as error:
-        remedy = "; `trilith target list` names them, and `mc event rm` removes their rules"
+        remedy = "; `trilith target list` shows the buckets, and `mc event rm` removes their rules"
         raise Refused(error.code, error.message + remedy * (error.code == "TargetInUse")) from error
 
 
@@ -192,7 +213,9 @@ def _body[T](target: Target, shape: type[T]) -> T:
 
 def _remove(stored: dict[str, str], name: str, keys: tuple[str, ...]) -> None:
     if name.partition(":")[2] not in ("", "_") and name not in lines.sections_of(stored):
-        raise Refused("NoSuchConfig", f"`mc admin config` has not set {name}")
+        raise Refused(
+            "NoSuchConfig", f"the section {name} was not set with `mc admin config`, so there is nothing to remove"
+        )
     for key in keys:
         stored.pop(lines.variable_of(name, key), None)
 
@@ -201,7 +224,7 @@ def body_text(admin: AdminRequest) -> str:
     try:
         return admin.body.decode()
     except UnicodeDecodeError:
-        raise Refused("BadConfig", "the settings are not UTF-8") from None
+        raise Refused("BadConfig", "the configuration in the request is not valid UTF-8") from None
 
 
 async def _set(admin: AdminRequest, *, replaces_all: bool = False) -> None:
@@ -222,13 +245,14 @@ async def _reset(admin: AdminRequest) -> None:
 
 
 async def _get(admin: AdminRequest) -> bytes:
-    """Each section has all its keys. As in MinIO, an enabled section has no `enable`."""
+    """Handle `mc admin config get`. Each section lists all its keys, except that an enabled one omits `enable`, as in
+    MinIO."""
     found, (asked, *_) = await sections(admin), admin.text("key").split() or [""]
     blank = lines.without_secrets(dict.fromkeys(lines.keys_of(asked)[:-1], ""))
     subsystem, colon, own = asked.partition(":")
     if own not in ("", "_"):
         if asked not in found:
-            raise Refused("BadConfig", f"there is no section {asked}")
+            raise Refused("BadConfig", f"there is no configuration section {asked}")
         names = [asked]
     else:
         names = [subsystem, *(name for name in found if not colon and name.startswith(f"{subsystem}:"))]
@@ -242,7 +266,8 @@ async def _get(admin: AdminRequest) -> bytes:
 
 
 async def _export(admin: AdminRequest) -> bytes:
-    """The stored keys with their secrets, so that an import restores them."""
+    """Handle `mc admin config export`. The output includes the secrets, so that an import can restore the
+    configuration."""
     await _authorize(admin)
     stored = await trio.to_thread.run_sync(read_stored, admin.parts.config)
     return "\n".join(lines.line_of(*section) for section in lines.sections_of(stored).items()).encode()

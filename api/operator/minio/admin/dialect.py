@@ -1,9 +1,11 @@
-"""The entry point of MinIO's admin API: authenticates a call, decrypts its body, and writes results and errors as JSON.
+"""The entry point of MinIO's admin API: authenticates a call, decrypts its body, and returns results and errors as
+JSON.
 
-The paths look like keys in a bucket `minio`. Calls are signed like S3 requests, mostly with an empty region, which no
-S3 client sends. With `s3.like_minio` the path alone decides, because MinIO has no such bucket.
+The paths look like object keys in a bucket named `minio`. Calls are signed like S3 requests, but usually with an empty
+region, which no S3 client sends. With `s3.like_minio`, the path alone identifies an admin call, because MinIO allows no
+such bucket.
 
-The body is read and decrypted only after the signature was verified.
+The body is read and decrypted only after the signature has been verified.
 """
 
 import re
@@ -43,7 +45,7 @@ _CALL = re.compile(rb"/minio/(admin|kms)/v[0-9]/")
 _METRICS = re.compile(rb"/minio/(prometheus/metrics$|v2/metrics/|metrics/v3(/|$))")
 _PROVIDER = re.compile(r"(idp-config/\w+)/(.+)")
 _EMPTY_REGION = "//s3/aws4_request"
-_TRACE_OF_SYSTEM = 1  # the type of a record that needs no fields of HTTP
+_TRACE_OF_SYSTEM = 1  # MinIO's trace record type that needs no HTTP fields
 _JSON = ("content-type", "application/json")
 
 _ERRORS = {
@@ -62,7 +64,7 @@ _ERRORS = {
     "NoSuchUser": (404, "XMinioAdminNoSuchUser"),
     "PolicyInUse": (400, "XMinioIAMPolicyInUse"),
 }
-"""The status and MinIO's code for the errors that its clients distinguish. The others have the codes of S3."""
+"""The HTTP status and the MinIO error code for the errors that MinIO's clients distinguish. Others use S3's codes."""
 
 _MESSAGES = {
     "AccessDenied": "Access Denied.",
@@ -70,10 +72,11 @@ _MESSAGES = {
         "The specified service account is not found (Specified service account does not exist)"
     ),
 }
-"""The errors that clients recognize by their messages. The audit log has the reason of a refusal."""
+"""Fixed messages for the errors that clients recognize by their text. The real reason for a refusal goes to the audit
+log."""
 
 _COMMANDS = {
-    "revoke-tokens": "key remove",  # temporary credentials end with the key that has requested them
+    "revoke-tokens": "key remove",  # removing a key revokes its temporary credentials
     "kms": "kms",
     "idp": "user",
     "config": "settings",
@@ -88,21 +91,23 @@ _COMMANDS = {
     "import-iam": "import iam",
     "export": "export",
 }
-"""The command of `trilith` that replaces a call, by a part of the call's path."""
+"""The `trilith` command to suggest for an unsupported admin call, keyed by a substring of the call's path."""
 
 
 class AdminDialect:
-    """Handles the calls. Its methods never raise a TrilithError."""
+    """Handles requests to MinIO's admin API. Its methods turn a TrilithError into an error response and never raise
+    it."""
 
     read_metrics: ReadMetrics
-    """Set with the operator port, whose metrics it has too."""
+    """The function that reads the metrics. It is set when the operator port is built, which serves the same metrics."""
 
     def __init__(self, parts: Components, buffers: BufferPool) -> None:
         self._parts = parts
         self._cipher = Cipher(buffers)
 
     def serves(self, path: bytes, headers: Mapping[str, str], *, names_bucket: bool) -> bool:
-        """Whether a request is meant for this API. `names_bucket`: its host is a bucket's."""
+        """Return whether a request is meant for this API. `names_bucket` is true if its Host header addresses a
+        bucket."""
         config, credentials = self._parts.config, headers.get("authorization", "")
         if _METRICS.match(path) and not names_bucket:
             is_open = config.s3.like_minio or config.metrics.public
@@ -112,7 +117,7 @@ class AdminDialect:
         return path.startswith(_PATHS) and _EMPTY_REGION in credentials
 
     async def handle(self, request: Request) -> Response:
-        """The response to a request, also for an error."""
+        """Handle a request and return its response, which is an error response if the request fails."""
         try:
             if _METRICS.match(request.path) and request.method in ("GET", "HEAD"):
                 return await self._scrapes.handle(request)
@@ -121,7 +126,7 @@ class AdminDialect:
             return self.error(error, request.request_id, request.method, request.path)
 
     def error(self, error: TrilithError, request_id: str, _method: str, _path: bytes) -> Response:
-        """The response for an error."""
+        """Return the JSON error response for an error, with MinIO's error code where it has one."""
         status, code = _ERRORS.get(error.code) or (STATUS[s3_code(error)], s3_code(error))
         message = _MESSAGES.get(code, error.message)
         body = msgspec.json.encode({"Code": code, "Message": message, "RequestId": request_id})
@@ -158,7 +163,7 @@ class AdminDialect:
             | storage.ROUTES
             | users.ROUTES
             | providers.ROUTES
-            | ldap.ROUTES  # last, because it wraps some of the others
+            | ldap.ROUTES  # must be last, because it overrides some of the other routes
         )
 
     async def _dispatch(self, request: Request) -> Response:
@@ -169,7 +174,7 @@ class AdminDialect:
         if route is None:
             command = next((command for part, command in _COMMANDS.items() if part in name), "")
             advice = f"Use `trilith {command}` instead; " * bool(command) + "`trilith --help` lists all commands."
-            message = f"This server does not have this call of MinIO's admin API. {advice}"
+            message = f"This server does not support this call of MinIO's admin API. {advice}"
             if name == "trace" and "madmin-go" in request.headers.get("user-agent", ""):
                 return self._refused_trace(message)
             raise Refused("NotImplemented", message)
@@ -196,19 +201,24 @@ class AdminDialect:
         return Response(route.status, (_JSON,), data, length=len(data))
 
     def _refused_trace(self, message: str) -> Response:
-        """`mc` discards the body of each error of this call, also of MinIO's. It prints a record, and fails at the end
-        of the stream."""
+        """Return a response that shows a refusal to `mc admin trace`, disguised as a trace record.
+
+        `mc` discards the body of any error response to this call, even from MinIO. But it prints a record, and then
+        fails at the end of the stream.
+        """
         record = {"type": _TRACE_OF_SYSTEM, "time": iso_time(int(self._parts.iam.now() * 1000)), "funcname": message}
         body, code = msgspec.json.encode(record), "NotImplemented"
         return Response(200, (_JSON, ("x-error-code", code)), body, length=len(body), error_code=code)
 
     async def _authenticate(self, request: Request) -> tuple[KnownKey, Request]:
-        """The key, and the request with a body that is verified while it is read."""
-        # The parser of S3 refuses an empty region and repeated parameters. The signature still covers both.
+        """Verify a request's signature. Return its access key, and the request with a body that is verified as it is
+        read."""
+        # Hide the empty region and the query from S3's parser, which refuses empty regions and repeated parameters. The
+        # signature still covers both.
         header = request.headers.get("authorization", "").replace(_EMPTY_REGION, "/-/s3/aws4_request")
         parsed = parse(replace(request, query=b"", headers={**request.headers, "authorization": header}))
         if not isinstance(parsed, ClaimV4):
-            raise Refused("AccessDenied", "the call has no signature of Version 4")
+            raise Refused("AccessDenied", "the admin call must be signed with Signature Version 4")
         region = "" if _EMPTY_REGION in request.headers["authorization"] else parsed.scope.region
         claim, services = replace(parsed, scope=parsed.scope._replace(region=region)), self._parts.iam
         key, verified = await match_key(
@@ -218,7 +228,10 @@ class AdminDialect:
 
 
 async def _run(route: Route, request: AdminRequest) -> object:
-    """Scripts that run at the same time may each find that an entity is missing, and then that its key is missing."""
+    """Run a route's handler, and retry up to twice if a concurrent call has just created the same entity or key.
+
+    Concurrent scripts may both find that a user is missing, and then both find that the user's key is missing.
+    """
     for _ in range(2):
         with suppress_refused("EntityAlreadyExists", "KeyExists"):
             return await route.handler(request)

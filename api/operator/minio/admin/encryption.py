@@ -1,8 +1,8 @@
-"""The encrypted bodies of MinIO's admin API. Their password is the secret key that signed the request.
+"""Encrypts and decrypts the bodies of MinIO's admin API. The password is the secret key that signed the request.
 
-A body has a salt of 32 bytes, a byte that names the algorithms, a nonce of 8 bytes, and then sealed pieces of 16 KiB.
-The nonce of a piece ends in its number. Its associated data is a flag for the last piece, followed by the tag of an
-empty piece with the number 0.
+A body consists of a 32-byte salt, a byte that identifies the algorithms, an 8-byte nonce, and encrypted pieces of 16
+KiB. Each piece's nonce ends with the piece's number. Its associated data is a flag that marks the last piece, followed
+by the tag of an empty piece with the number 0.
 """
 
 import hashlib
@@ -23,7 +23,8 @@ if TYPE_CHECKING:
     from api.core.data.buffers import BufferPool
 
 WAITING_MAX = 32
-"""Requests that wait for a key derivation. One runs at a time, because it takes 64 MiB."""
+"""The maximum number of requests that wait for a key derivation. Only one derivation runs at a time, because it needs
+64 MiB."""
 
 _ROOM_WAIT_S = 20.0
 _ARGON2_BYTES = 64 * MIB
@@ -34,7 +35,10 @@ _PIECE_BYTES = 16 * KIB
 
 
 class Cipher:
-    """Encrypts and decrypts in a thread. Raises Unavailable (SlowDown) if many requests wait or memory is short."""
+    """Encrypts and decrypts admin API bodies in a thread.
+
+    The methods raise Unavailable (SlowDown) if too many requests are waiting or memory is low.
+    """
 
     def __init__(self, buffers: "BufferPool") -> None:
         self._buffers = buffers
@@ -42,11 +46,11 @@ class Cipher:
         self._requests = 0
 
     async def encrypt(self, secret: str, plain: bytes) -> bytes:
-        """The body of a response."""
+        """Encrypt the body of a response."""
         return await self._run(encrypt, secret, plain)
 
     async def decrypt(self, secret: str, body: bytes) -> bytes:
-        """The content of a request. Raises Refused (InvalidArgument)."""
+        """Decrypt the body of a request. Raises Refused (InvalidArgument) if it was not encrypted with this secret."""
         return await self._run(decrypt, secret, body)
 
     async def _run(self, function: Callable[[str, bytes], bytes], secret: str, data: bytes) -> bytes:
@@ -61,20 +65,24 @@ class Cipher:
                     if memory_budget.has_room(_ARGON2_BYTES):
                         return await trio.to_thread.run_sync(function, secret, data)
                 if trio.current_time() >= until:
-                    raise Unavailable("SlowDown", "the memory limit leaves no 64 MiB for this call's key; try again")
+                    raise Unavailable(
+                        "SlowDown",
+                        "the memory limit does not leave the 64 MiB needed to derive this admin call's encryption "
+                        "key; try again",
+                    )
                 await trio.sleep(1)
         finally:
             self._requests -= 1
 
 
 def encrypt(secret: str, plain: bytes) -> bytes:
-    """An encrypted body. It uses Argon2id, because not all of MinIO's SDKs read PBKDF2."""
+    """Encrypt a body. The key is derived with Argon2id, because not all of MinIO's SDKs support PBKDF2."""
     head = os.urandom(_SALT_BYTES) + bytes([_ARGON2_AES]) + os.urandom(_NONCE_BYTES)
     return head + _pieces(secret, head, plain, seals=True)
 
 
 def decrypt(secret: str, body: bytes) -> bytes:
-    """The content of an encrypted body. Raises Refused (InvalidArgument)."""
+    """Decrypt a body. Raises Refused (InvalidArgument) if it is malformed or was not encrypted with this secret."""
     from cryptography.exceptions import InvalidTag
 
     error = Refused("InvalidArgument", "the body is not encrypted with the secret key that signed the request")
@@ -87,7 +95,7 @@ def decrypt(secret: str, body: bytes) -> bytes:
 
 
 def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305  # the library takes 1.4 MiB
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305  # lazy: the import needs 1.4 MiB
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
     salt, algorithms, nonce = head[:_SALT_BYTES], head[_SALT_BYTES], head[-_NONCE_BYTES:]
@@ -101,7 +109,7 @@ def _pieces(secret: str, head: bytes, data: bytes, *, seals: bool) -> bytes:
 
 
 def convert_pieces(aead: "AESGCM | ChaCha20Poly1305", nonce: bytes, data: bytes, *, seals: bool) -> bytes:
-    """Seal or open the pieces of a body. Raises InvalidTag."""
+    """Encrypt the pieces of a body if `seals` is set, otherwise decrypt them. Raises InvalidTag if decryption fails."""
     tag = aead.encrypt(nonce + bytes(4), b"", None)
     convert, size = (aead.encrypt, _PIECE_BYTES) if seals else (aead.decrypt, _PIECE_BYTES + _TAG_BYTES)
     pieces = []

@@ -1,4 +1,5 @@
-"""`mc admin group`. As in MinIO, the members of a disabled group may do nothing: an inline policy denies it."""
+"""`mc admin group`. As in MinIO, the members of a disabled group may do nothing; an inline policy denies all
+actions."""
 
 import msgspec
 
@@ -17,7 +18,8 @@ class _Members(msgspec.Struct, rename="camel"):
 
 
 async def _update(admin: AdminRequest) -> None:
-    """Add users to a group, which is created if it is missing. Or remove users, and without any the group."""
+    """Add users to a group, creating the group if necessary, or remove users from it. Removing no users deletes the
+    group."""
     change = admin.json(_Members)
     name, adds = change.group, not change.is_remove
     if not adds:

@@ -1,4 +1,4 @@
-"""`mc admin kms key`. As in MinIO, every user may use a key that it creates."""
+"""`mc admin kms key`. As in MinIO, all users may use a key that is created through this API."""
 
 from api.core.kms.schema import NewKeyBody
 from api.operator.minio.admin.request import AdminRequest, Route, Routes
@@ -21,8 +21,10 @@ async def _status(admin: AdminRequest) -> object:
     await admin.administer("trilith:ReadNamedKeys")
     name = admin.query.get("key-id", ["default"])[0]
     keys = (await admin.parts.keys.show_all(admin.call)).keys
-    # The key `default` is created at its first use.
-    problems = {"default": ""} | {key.name: key.problem or ("" if key.enabled else "it is disabled") for key in keys}
+    # The key `default` is always reported as working, because it is created on first use.
+    problems = {"default": ""} | {
+        key.name: key.problem or ("" if key.enabled else "the key is disabled") for key in keys
+    }
     return {"key-id": name, "encryption-error": problems.get(name, "there is no such key")}
 
 

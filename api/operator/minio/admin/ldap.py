@@ -1,7 +1,7 @@
-"""`mc idp ldap policy` and `mc idp ldap accesskey`, and DNs in `mc admin`.
+"""`mc idp ldap policy` and `mc idp ldap accesskey`, and the use of DNs in `mc admin`.
 
-Each call is the call for IAM's users and groups, with the names of the stand-ins (`api.core.access.external`) for the
-DNs.
+Each call is delegated to the handler for IAM users and groups, after each DN is replaced by the name of its stand-in, a
+placeholder IAM entity (`api.core.access.external`).
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -28,7 +28,7 @@ _KINDS: tuple[EntityKind, ...] = ("user", "group")
 
 async def _ask[T](admin: AdminRequest, question: Callable[[Directory], T]) -> T:
     if not admin.parts.ldap.is_configured:
-        raise Refused("InvalidArgument", "this server has no LDAP directory; `mc idp ldap add` sets one")
+        raise Refused("InvalidArgument", "this server has no LDAP directory; configure one with `mc idp ldap add`")
     began = trio.current_time()
     answer = await admin.parts.ldap.ask(question)
     admin.call.note_answered(began)
@@ -36,15 +36,15 @@ async def _ask[T](admin: AdminRequest, question: Callable[[Directory], T]) -> T:
 
 
 async def _person(admin: AdminRequest, name: str) -> Person:
-    """The user with a DN or a login name. Raises Refused (NoSuchUser)."""
+    """Look up an LDAP user by DN or login name. Raises Refused (NoSuchUser) if there is none."""
     person = await _ask(admin, lambda directory: (directory.find_by_dn if "=" in name else directory.find)(name))
     if person is None:
-        raise Refused("NoSuchUser", f"the directory has no user {name[:256]!r}")
+        raise Refused("NoSuchUser", f"the LDAP directory has no user {name[:256]!r}")
     return person
 
 
 async def _stand_ins(admin: AdminRequest, kind: EntityKind) -> dict[str, str]:
-    """The DN of each stand-in, by its name."""
+    """Return the DN of each stand-in (placeholder IAM user or group for LDAP), keyed by the stand-in's name."""
     found = await admin.entities(kind)
     return {one.name: shown_in(one.path) for one in found if is_stand_in(one.name) and one.path.startswith(LDAP_PATH)}
 
@@ -57,16 +57,19 @@ async def _is_dn(admin: AdminRequest, kind: EntityKind, name: str) -> bool:
 
 
 async def _holder(admin: AdminRequest, kind: EntityKind, given: str, *, attaches: bool) -> str:
-    """The DN whose policies change, once it has a stand-in. Policies can be taken from a DN that is gone."""
+    """Resolve the DN whose policies are to change, create its placeholder IAM entity if necessary, and return the DN.
+
+    Policies can also be detached from a DN that has been removed from the directory.
+    """
     word = word_for(kind)
     if not attaches and await admin.find(kind, stand_in_name(given)):
         return given
-    if await admin.find(kind, stand_in_name(given)) is None:  # only administrators learn what the directory has
+    if await admin.find(kind, stand_in_name(given)) is None:  # only administrators may probe the directory
         await admin.require_for_all(f"Create{word}")
-    await admin.parts.iam.meta.require_level(LEVEL, "A policy for a DN")
+    await admin.parts.iam.meta.require_level(LEVEL, "Attaching a policy to an LDAP DN")
     dn = (await _person(admin, given)).dn if kind == "user" else await _ask(admin, lambda one: one.group_dn(given))
     if not dn:
-        raise Refused("NoSuchGroup", f"the directory has no group {given[:256]!r}")
+        raise Refused("NoSuchGroup", f"the LDAP directory has no group {given[:256]!r}")
     if await admin.find(kind, name := stand_in_name(dn)) is None:
         create = create_user if kind == "user" else create_group
         await create(admin.iam(f"Create{word}", Path=stand_in_path(dn), **{f"{word}Name": name}))
@@ -78,7 +81,10 @@ async def _associate(verb: str, admin: AdminRequest) -> object:
     kind: EntityKind = "user" if given.user else "group"
     dn = await _holder(admin, kind, given.user or given.group, attaches=verb == "attach")
     if verb == "detach" and {*given.policies} & {*admin.parts.config.ldap.policies_of([dn])}:
-        raise Refused("InvalidArgument", "the setting ldap.policies gives this policy; see `trilith settings set`")
+        raise Refused(
+            "InvalidArgument",
+            "this policy is assigned by the setting ldap.policies; change it with `trilith settings set`",
+        )
     given = msgspec.structs.replace(given, **{kind: stand_in_name(dn)})
     return await _OF_IAM[f"POST idp/builtin/policy/{verb}"].handler(replace(admin, body=msgspec.json.encode(given)))
 
@@ -92,7 +98,8 @@ async def _replace_all(route: Route, admin: AdminRequest) -> object:
 
 
 async def _entities(admin: AdminRequest) -> object:
-    """The policies of the named users and groups, and the holders of the named policies; by default of all."""
+    """List the policies of the requested users and groups, and the DNs that have the requested policies (by default
+    all)."""
     await admin.require_for_all("ListEntitiesForPolicy", "ListGroupsForUser")
 
     async def of(kind: EntityKind, dns: Iterable[str]) -> list[dict[str, Any]]:
@@ -193,7 +200,7 @@ _AROUND: dict[str, Callable[[Route, AdminRequest], Awaitable[object]]] = {
     "GET list-users": partial(_with_dns, "user"),
     "GET groups": partial(_with_dns, "group"),
 }
-"""The calls for IAM's users and groups that also take or show DNs."""
+"""Wrappers for the calls on IAM users and groups that also accept or return DNs."""
 
 ROUTES: Routes = {
     **{name: replace(_OF_IAM[name], handler=partial(around, _OF_IAM[name])) for name, around in _AROUND.items()},
