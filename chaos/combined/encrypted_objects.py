@@ -1,5 +1,8 @@
-"""Objects in a bucket that compresses and encrypts, which a client keeps writing, copying and reading. Each read must
-return one of the contents that its key may have, and no file of the cluster may have their plain text."""
+"""A client that keeps writing, copying and reading objects in a bucket with compression and encryption.
+
+Each read must return a content that is possible for its key, and no file of the cluster may contain the objects'
+plaintext.
+"""
 
 from contextlib import suppress
 from pathlib import Path
@@ -16,7 +19,8 @@ from chaos.load.contents import json_logs
 
 KEYS = 8
 SIZES = (100, 5000, 300_000)
-"""Inline, in a call, and in a transfer."""
+"""The object sizes, one for each storage path: inline in the metadata, sent inside an RPC call, and sent as a separate
+transfer."""
 
 _BUCKET = "encrypted"
 _MARK = b"plain text of an encrypted object"
@@ -25,17 +29,18 @@ _PAUSE_S = 0.2
 
 
 class EncryptedObjects:
-    """The objects of one site."""
+    """Writes, copies, reads and verifies the objects of an encrypted bucket."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
         self._connection = Connection(site.access())
         self._random = Random(f"{site.seed} encrypted")
         self._possible: dict[Name, set[bytes]] = {}
-        self._undecided: dict[Name, set[bytes]] = {}  # contents of writes that may still take effect
+        # By key, the contents of unacknowledged writes that may still take effect.
+        self._undecided: dict[Name, set[bytes]] = {}
 
     async def store(self) -> None:
-        """Create the bucket, and store all objects."""
+        """Create the encrypted bucket, and store its initial objects."""
         for path, body in (("", b""), ("/encryption", b'{"mode": "SSE-KMS"}'), ("/compression", _COMPRESSION)):
             response = await self._connection.request("PUT", bucket_path(_BUCKET) + path, body=body)
             assert response.status < 300, response.body
@@ -46,7 +51,7 @@ class EncryptedObjects:
             self._possible[name], self._undecided[name] = {body}, set()
 
     async def run(self) -> None:
-        """Write or copy, and read, until cancelled."""
+        """Write, copy and read random objects until cancelled."""
         while True:
             source, target = self._random.sample([*self._possible], 2)
             if self._random.random() < 0.5:
@@ -57,8 +62,9 @@ class EncryptedObjects:
             await trio.sleep(_PAUSE_S)
 
     async def check(self) -> None:
-        """Read all objects, and search the files of the cluster. Differences are violations."""
-        self._connection.close_nowait()  # `run` was cancelled, perhaps within a request
+        """Verify all objects, and search the cluster's files for their plaintext. Records a violation for each
+        problem."""
+        self._connection.close_nowait()  # `run` may have been cancelled in the middle of a request
         with trio.move_on_after(RECOVERED_S_MAX) as waited:
             for name in self._possible:
                 while not await self._is_read(name):  # noqa: ASYNC110 - the cluster may still be recovering
@@ -67,7 +73,7 @@ class EncryptedObjects:
         if waited.cancelled_caught:
             self._site.violation("an encrypted object cannot be read")
         if (file := await trio.to_thread.run_sync(_file_with_mark, self._site.directory)) is not None:
-            self._site.violation(f"{file} has the plain text of an encrypted object")
+            self._site.violation(f"{file} contains the plaintext of an encrypted object")
 
     def _content(self) -> bytes:
         make = json_logs if self._random.random() < 0.5 else Random.randbytes
@@ -86,13 +92,13 @@ class EncryptedObjects:
         except ConnectionFailed:
             return False
         if response.status == 200 and response.body not in self._possible[name] | self._undecided[name]:
-            self._site.violation(f"the encrypted object {name} has bytes that nobody wrote last")
+            self._site.violation(f"the encrypted object {name} has content that does not match its latest write")
         return response.status == 200
 
 
 def _file_with_mark(folder: Path) -> Path | None:
     for file in folder.rglob("*"):
-        with suppress(OSError):  # the cluster is running, so files come and go
+        with suppress(OSError):  # the running cluster may remove a file at any time
             if file.is_file():
                 with file.open("rb") as opened:
                     tail = b""

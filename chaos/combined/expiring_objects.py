@@ -1,8 +1,10 @@
-"""Objects under a lifecycle rule that ends all small ones at the next scan. A client replaces every second one with a
-large one at about that time. All small ones must go, and no large one may.
+"""A client that writes objects under a lifecycle rule that expires all small objects at the next scan.
 
-The rule has a date in the past, not an age: the cluster believes a clock that is wrong by minutes, and a day has
-seconds here.
+At about the time of that scan, the client overwrites every second object with a large object. All small objects must
+expire, and no large object may expire.
+
+The rule uses a date in the past instead of an age. The cluster accepts a clock that is wrong by minutes, and a
+lifecycle day lasts only seconds in this test, so an age would be unreliable.
 """
 
 import itertools
@@ -19,7 +21,8 @@ from chaos.combined.site import TIMINGS, ClientSite
 from chaos.harness.http_client import Connection, ConnectionFailed
 
 SMALL_BYTES, LARGE_BYTES = 5000, 6000
-"""Neither is inline (`limits.inline_bytes`)."""
+"""The sizes of the objects that must expire and that must stay. Both are too large to be stored inline
+(`limits.inline_bytes`)."""
 
 _BUCKET = "expiring"
 _RULE = {"Filter": {"ObjectSizeLessThan": LARGE_BYTES}, "Status": "Enabled", "Expiration": {"Date": "2020-01-01"}}
@@ -27,22 +30,22 @@ _RETRY_S = 0.5
 
 
 class ExpiringObjects:
-    """The objects of one site."""
+    """Writes objects under a lifecycle expiration rule, and verifies that exactly the right objects expire."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
         self._random = Random(site.seed)
         self._connection = Connection(site.access())
-        self._expected: dict[str, int] = {}  # the status of a GET, for keys whose writes were all acknowledged
+        self._expected: dict[str, int] = {}  # expected GET status, for each key whose writes were all acknowledged
 
     async def set_rule(self) -> None:
-        """Create the bucket with its rule."""
+        """Create the bucket and set its lifecycle rule."""
         for path, body in (("", b""), ("/lifecycle", msgspec.json.encode(_RULE))):
             response = await self._connection.request("PUT", bucket_path(_BUCKET) + path, body=body)
             assert response.status < 300, response.body
 
     async def run(self) -> None:
-        """Write until cancelled."""
+        """Write small objects, and overwrite every second one with a large object, until cancelled."""
         for number in itertools.count():
             key, is_replaced = f"{number:06d}", number % 2 == 1
             is_stored = await self._put(key, SMALL_BYTES)
@@ -51,25 +54,33 @@ class ExpiringObjects:
                 self._expected[key] = 200 if is_replaced else 404
 
     async def check(self) -> None:
-        """Wait until the small objects have gone, and read the large ones. Differences are violations."""
-        self._connection.close_nowait()  # `run` was cancelled, perhaps within a request
+        """Wait until all small objects have expired, and check that the large objects still exist. Records a violation
+        otherwise."""
+        self._connection.close_nowait()  # `run` may have been cancelled in the middle of a request
         left = dict(self._expected)
         with trio.move_on_after(RECOVERED_S_MAX):
             for key, expected in self._expected.items():
-                while (status := await self._send("GET", key)) not in (expected, 404):  # noqa: ASYNC110 - the steward
+                # Waits for the steward.
+                while (status := await self._send("GET", key)) not in (expected, 404):  # noqa: ASYNC110
                     await trio.sleep(_RETRY_S)
                 if status != expected:
-                    self._site.violation(f"{_BUCKET}/{key} has expired, although it was replaced in time")
+                    self._site.violation(
+                        f"{_BUCKET}/{key} was expired, although it had been overwritten with an object that the "
+                        "lifecycle rule does not match"
+                    )
                 del left[key]
         self._connection.close_nowait()
         if left:
-            self._site.violation(f"after {RECOVERED_S_MAX:.0f} s {_BUCKET}/{min(left)} is not as its rule requires")
+            self._site.violation(
+                f"after {RECOVERED_S_MAX:.0f} s, {_BUCKET}/{min(left)} has not expired as the lifecycle rule "
+                "requires, or cannot be read"
+            )
 
     async def _put(self, key: str, size: int) -> bool:
         return await self._send("PUT", key, self._random.randbytes(size)) in (200, 201)
 
     async def _send(self, method: str, key: str, body: bytes = b"") -> int | None:
-        """The status, or None without a response."""
+        """Send a request, and return its HTTP status, or None if the connection fails."""
         with suppress(ConnectionFailed):
             return (await self._connection.request(method, object_path(Name(_BUCKET, key)), body=body)).status
         return None

@@ -1,7 +1,7 @@
-"""Chooses the targets of the faults that lose no data. Each fault is undone before its function returns.
+"""Injects the faults that destroy no data, and chooses their targets.
 
-A function gets the site and a random source of its own, and returns without a fault if nothing is idle that could have
-it.
+Each function takes the cluster under test and its own random generator, and undoes its fault before it returns. It
+returns without injecting anything if all possible targets already have a fault.
 """
 
 import signal
@@ -18,20 +18,20 @@ from chaos.harness.proxy import Proxy
 from cluster.exit_codes import RoleExit
 
 type Inject = Callable[[Site, Random], Awaitable[None]]
-"""Injects one fault."""
+"""A function that injects one fault into the cluster under test, using the given random generator."""
 
 ALL_MEMBERS_SHARE = 0.1
-"""Share of kills that hit all members at once."""
+"""The share of kills that hit all members simultaneously."""
 
 ABSENT_SHARE = 0.05
-"""Share of killed chunk daemons that stay away until their replicas are made elsewhere."""
+"""The share of killed chunk daemons that stay down long enough for their replicas to be recreated on other disks."""
 
 DISK_S_MAX = 20.0
-"""How long a process may take to notice a failed call."""
+"""The time within which a process must notice a failed system call."""
 
 
 async def kill(site: Site, rng: Random) -> None:
-    """End a process, or all members at once, with SIGKILL."""
+    """Kill a random process, or all members simultaneously, with SIGKILL, and restart them after a delay."""
     names = site.victims()
     victims = [rng.choice(names)] if names else []
     down_s = rng.uniform(0, 2)
@@ -46,7 +46,7 @@ async def kill(site: Site, rng: Random) -> None:
 
 
 async def pause(site: Site, rng: Random) -> None:
-    """Stop a process for up to four seconds."""
+    """Pause a random process with SIGSTOP for up to four seconds."""
     names = site.victims()
     seconds = rng.uniform(0.3, 4)
     if names:
@@ -56,19 +56,20 @@ async def pause(site: Site, rng: Random) -> None:
 
 
 async def partition(site: Site, rng: Random) -> None:
-    """Cut a member off from the others, and perhaps from the APIs, or a chunk daemon from the APIs."""
+    """Cut a member off from the other members and possibly from the API processes, or cut a chunk daemon off from the
+    API processes."""
     members = site.roles.members
     names = [name for name in site.victims() if name in members or name in site.daemons]
     if not names:
         return
     name = rng.choice(names)
     links = site.idle(site.roles.links_of(name, with_apis=name not in members or rng.random() < 0.5))
-    how, begin = rng.choice([*BREAKS.items(), ("held one way", hold_one_way)])
+    how, begin = rng.choice([*BREAKS.items(), ("stalled in one direction", hold_one_way)])
     await _change_links(site, "partition", f"links of {name} {how}", links, begin, rng.uniform(1, 5), name)
 
 
 async def slow(site: Site, rng: Random) -> None:
-    """Delay or throttle a third of all links."""
+    """Delay or throttle about a third of all network links for a few seconds."""
     nodes = [node.name for node in site.roles.config.nodes]
     links = [link for link in site.idle(site.roles.between(nodes, nodes)) if rng.random() < 1 / 3]
     what, begin = rng.choice([*SLOW.items()])
@@ -78,7 +79,10 @@ async def slow(site: Site, rng: Random) -> None:
 async def _change_links(
     site: Site, kind: str, what: str, links: list[Proxy], begin: Change, seconds: float, *out: str
 ) -> None:
-    """`out`: a process that nobody can reach meanwhile."""
+    """Apply the fault `begin` to the links for `seconds`, and then heal them.
+
+    `out` names the processes that are unreachable during the fault.
+    """
     if links:
         with site.fault(kind, what, [*links, *out]):
             for link in links:
@@ -89,7 +93,7 @@ async def _change_links(
 
 
 async def clock(site: Site, rng: Random) -> None:
-    """Set a member's wall clock wrong for some seconds."""
+    """Shift a random member's wall clock for a few seconds."""
     names = [name for name in site.roles.members if site.idle([f"clock of {name}"])]
     jump_s, seconds = rng.choice(JUMPS_S), rng.uniform(0.5, 5)
     if names:
@@ -101,7 +105,11 @@ async def clock(site: Site, rng: Random) -> None:
 
 
 async def disk(site: Site, rng: Random) -> None:
-    """Let a member's fdatasync fail once, which ends it; let that of a chunk daemon fail, or its disk be full."""
+    """Inject a disk error into a random member or chunk daemon.
+
+    For a member, one fdatasync fails, which makes the member exit. For a chunk daemon, either one fdatasync fails or
+    its disk is full for a few seconds.
+    """
     names = [name for name in site.victims() if name in site.roles.members or name in site.daemons]
     is_full, seconds = rng.random() < 0.5, rng.uniform(1, 4)
     if not names:
@@ -109,7 +117,7 @@ async def disk(site: Site, rng: Random) -> None:
     name = rng.choice(names)
     process = site.roles.processes[name]
     if name in site.daemons and is_full:
-        with site.fault("disk", f"that of {name} is full", [name]):
+        with site.fault("disk", f"the disk of {name} is full", [name]):
             async with fail_calls(process.pid, ("pwritev", "pwrite64"), "ENOSPC", "1+"):
                 await trio.sleep(seconds)
         return
@@ -121,5 +129,5 @@ async def disk(site: Site, rng: Random) -> None:
         if process.poll() is None:
             site.harness.signal(name, signal.SIGTERM)
         elif process.returncode != RoleExit.DISK:
-            site.violation(f"{name} ended with {process.returncode} after a failed fdatasync")
+            site.violation(f"{name} exited with the unexpected code {process.returncode} after a failed fdatasync")
         await site.harness.restart(name)

@@ -1,7 +1,10 @@
-"""Versions with given ids and dates, written as an import does: each write is repeated until it is acknowledged, and
-some once more. Each version must exist once, in its place, and be found by its id.
+"""A client that writes object versions with preassigned ids and dates, as an import does.
 
-The oldest version of each key must expire, because it is old by its given date. Snapshots must still find it.
+Each write is repeated until it is acknowledged, and some writes are sent once more after that. Each version must exist
+exactly once, at the right position in its key's history, and must be readable by its id.
+
+The oldest version of each key must expire, because its preassigned date is old enough. Bucket snapshots must still
+contain that version.
 """
 
 import itertools
@@ -29,38 +32,41 @@ _EXPIRING_BYTES = 6000
 _RULE = {
     "Filter": {"ObjectSizeGreaterThan": _EXPIRING_BYTES - 1},
     "Status": "Enabled",
-    "NoncurrentVersionExpiration": {"NoncurrentDays": 9000},  # a day has seconds here, so this is some hours
+    # Only a few hours, because a lifecycle day lasts seconds in this test.
+    "NoncurrentVersionExpiration": {"NoncurrentDays": 9000},
 }
 _PAUSE_S = 0.5
 
 
 class _Version(NamedTuple):
-    """A delete marker has an empty body."""
+    """An object version to import: its original id, date and ETag, and its content. An empty `body` means a delete
+    marker."""
 
     original: Original
     body: bytes
 
 
 class ImportedObjects:
-    """The objects of one site."""
+    """Imports object versions with preassigned ids and dates, and verifies them at the end."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
         self._random = Random(f"{site.seed} imported")
-        self._versions: dict[str, list[_Version]] = {}  # of the keys that are complete, the oldest first
+        self._versions: dict[str, list[_Version]] = {}  # versions of each completely imported key, oldest first
 
     async def set_rule(self) -> None:
-        """Create the bucket with its rule."""
+        """Create the versioned bucket and set its lifecycle rule."""
         await self._send("PUT", _PATH)
         await self._send("PUT", f"{_PATH}/versioning", b'{"versioning": "enabled"}')
         response = await self._send("PUT", f"{_PATH}/lifecycle", msgspec.json.encode(_RULE))
         assert response.status < 300, response.body
 
     async def run(self) -> None:
-        """Import keys until cancelled."""
+        """Import the version history of one key after another, until cancelled."""
         for number in itertools.count():
             key, (oldest, *newer) = f"{number:06d}", self._history()
-            await self._write(key, oldest, "if-none-match: *\r\n")  # a late request must not undo the expiry
+            # A delayed retry must not recreate the version after it has expired.
+            await self._write(key, oldest, "if-none-match: *\r\n")
             if number < SNAPSHOTS:
                 await self._send("POST", f"{_PATH}/snapshots", msgspec.json.encode({"label": f"with-{key}"}))
             for version in (*newer, self._random.choice(newer)):
@@ -70,7 +76,7 @@ class ImportedObjects:
             await trio.sleep(4 * _PAUSE_S)
 
     async def check(self) -> None:
-        """Compare all versions. Differences are violations."""
+        """Verify the versions of all imported keys. Records a violation for any difference."""
         for key, versions in self._versions.items():
             with trio.move_on_after(RECOVERED_S_MAX) as scope:
                 await self._check_key(key, *versions)
@@ -79,7 +85,11 @@ class ImportedObjects:
                 return
 
     def _history(self) -> list[_Version]:
-        """The ids have the forms of another store, of Trilith at level 5, and of Trilith at level 4."""
+        """Generate four versions for one key, oldest first.
+
+        Their ids are `null` and the id formats of another store, of Trilith at feature level 5, and of Trilith at
+        feature level 4.
+        """
         random = self._random
         revision = f"{random.randrange(1000):016x}"
         ids = random.sample(
@@ -100,25 +110,28 @@ class ImportedObjects:
             self._site.violation(f"the import of {key} as {version.original} returned {response.body!r}")
 
     async def _check_key(self, key: str, oldest: _Version, *newer: _Version) -> None:
-        while (await self._read(_BUCKET, key, oldest)).status != 404:  # noqa: ASYNC110 - the steward expires it
+        # Waits for the steward to expire the version.
+        while (await self._read(_BUCKET, key, oldest)).status != 404:  # noqa: ASYNC110
             await trio.sleep(_PAUSE_S)
         page = msgspec.json.decode((await self._send("GET", f"{_PATH}/versions?prefix={key}")).body)
         listed = [(one["version_id"], one["created"], one.get("etag") or "") for one in reversed(page["versions"])]
         if listed != [(one.version_id, iso_time(one.created_ms), one.etag) for one, _ in newer]:
-            self._site.violation(f"{_BUCKET}/{key} has other versions than were imported: {listed}")
+            self._site.violation(f"the versions of {_BUCKET}/{key} differ from the imported versions: {listed}")
         readable = [(_BUCKET, version) for version in newer if version.body]
         if int(key) < SNAPSHOTS:
             found = await self._send("GET", f"{_PATH}/alias?at=with-{key}")
             readable.append((msgspec.json.decode(found.body)["alias"], oldest))
         for bucket, version in readable:
             if (await self._read(bucket, key, version)).body != version.body:
-                self._site.violation(f"{bucket}/{key} lacks the content of {version.original}")
+                self._site.violation(
+                    f"{bucket}/{key} does not return the imported content for the version {version.original}"
+                )
 
     async def _read(self, bucket: str, key: str, version: _Version) -> Response:
         return await self._send("GET", f"/{bucket}/{key}?versionId={version.original.version_id}")
 
     async def _send(self, method: str, target: str, body: bytes = b"", headers: str = "") -> Response:
-        """Repeat a request of either API until the cluster decides it."""
+        """Send an S3 or REST request, and retry it until the response has a status below 500."""
         while True:
             connection = Connection(self._site.access(), s3=not target.startswith(_PATH))
             try:

@@ -1,5 +1,7 @@
-"""Objects under a default retention of the mode COMPLIANCE, which a client keeps trying to delete with a bypass. All of
-them must stay, whatever happens to leaders and clocks."""
+"""A client that keeps trying to delete objects under a default COMPLIANCE retention, with the retention bypass.
+
+All objects must survive, whatever happens to leaders and clocks.
+"""
 
 import itertools
 from contextlib import suppress
@@ -15,7 +17,7 @@ from chaos.harness.http_client import Connection, ConnectionFailed
 
 OBJECTS = 20
 OBJECT_BYTES = 5000
-"""Not inline (`limits.inline_bytes`)."""
+"""The size of each locked object. It is too large to be stored inline (`limits.inline_bytes`)."""
 
 _BUCKET = "locked"
 _SETTINGS = {
@@ -27,15 +29,15 @@ _PAUSE_S = 0.5
 
 
 class LockedObjects:
-    """The objects of one site."""
+    """Stores object versions under object lock, tries to delete them, and verifies that they survive."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
         self._connection = Connection(site.access())
-        self._bodies: dict[str, bytes] = {}  # by the target of the version
+        self._bodies: dict[str, bytes] = {}  # expected content by the URL of the version
 
     async def store(self) -> None:
-        """Create the bucket, and store all objects."""
+        """Create the bucket with object lock, and store all objects."""
         for path, body in _SETTINGS.items():
             response = await self._connection.request("PUT", bucket_path(_BUCKET) + path, body=body)
             assert response.status < 300, response.body
@@ -47,16 +49,16 @@ class LockedObjects:
             self._bodies[f"{path}?version={response.headers['x-version-id']}"] = body
 
     async def run(self) -> None:
-        """Try to delete the versions until cancelled."""
+        """Keep trying to delete the locked versions until cancelled. Records a violation if a delete succeeds."""
         for target in itertools.cycle(self._bodies):
             with suppress(ConnectionFailed):
                 if (await self._connection.request("DELETE", f"{target}&bypass=true")).status < 300:
-                    self._site.violation(f"{target} was deleted under its retention")
+                    self._site.violation(f"{target} was deleted although its retention period had not ended")
             await trio.sleep(_PAUSE_S)
 
     async def check(self) -> None:
-        """Read all versions. Differences are violations."""
-        self._connection.close_nowait()  # `run` was cancelled, perhaps within a request
+        """Verify the content of all locked versions. Records a violation if a version is lost or wrong."""
+        self._connection.close_nowait()  # `run` may have been cancelled in the middle of a request
         left = dict(self._bodies)
         with trio.move_on_after(RECOVERED_S_MAX):
             for target, body in self._bodies.items():
@@ -65,7 +67,7 @@ class LockedObjects:
                 del left[target]
         self._connection.close_nowait()
         if left:
-            self._site.violation(f"the locked version {next(iter(left))} is lost or wrong")
+            self._site.violation(f"the locked object version {next(iter(left))} is lost or has wrong content")
 
     async def _read(self, target: str) -> bytes | None:
         with suppress(ConnectionFailed):

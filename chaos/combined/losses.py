@@ -1,8 +1,8 @@
-"""Faults that destroy replicas: corrupt bytes, and emptied disks. The last good replica of a chunk is never destroyed.
+"""Injects the faults that destroy replicas: corrupt bytes and wiped disks.
 
-So only one of these faults begins at a time, after a check that another disk has a good replica of each chunk that it
-may destroy. Only referenced chunks are corrupted: an upload that is not complete relies on exactly the replicas that it
-has.
+The last intact replica of a chunk is never destroyed. Therefore only one of these faults starts at a time, after a
+check that another disk has an intact replica of each chunk that the fault may destroy. Only referenced chunks are
+corrupted, because an incomplete upload relies on exactly the replicas that it has written.
 """
 
 import shutil
@@ -24,23 +24,23 @@ from cluster.errors import TrilithError
 from metaraft.protocol.calls import MetaCalls
 
 CORRUPT_MAX = 3
-"""Replicas that are corrupted at once."""
+"""The maximum number of replicas that one fault corrupts."""
 
 REPAIRED_S_MAX = 60.0
-"""How long to wait for repairs before a disk is emptied; after that the fault is left out."""
+"""How long to wait for pending repairs before wiping a disk. If they take longer, the wipe is skipped."""
 
 NOTICED_S_MAX = 30.0
-"""How long a daemon may take to end after its disk was emptied."""
+"""The time within which a chunk daemon must exit after its disk was wiped."""
 
 REPLACED_S_MAX = 200.0
-"""How long the replacement of a disk may take, to the end of its last attempt. One starts four programs, and takes up
-to 100 s on an overloaded machine (measured)."""
+"""The timeout for replacing a disk, including all retries. One attempt starts four programs, and takes up to 100 s on
+an overloaded machine (measured)."""
 
 _DEADLINE_S = 10.0
 
 
 async def rot(site: Site, rng: Random) -> None:
-    """Flip a bit of some replicas on one disk, truncate them, or fill a part with zeros."""
+    """Corrupt a few replicas on one disk, by flipping a bit, truncating them, or overwriting a part with zeros."""
     names = site.idle(site.daemons)
     how = rng.choice(list(CORRUPTIONS))
     if not names:
@@ -53,12 +53,16 @@ async def rot(site: Site, rng: Random) -> None:
             return
         with site.fault("rot", f"{len(chosen)} replicas of {name}: {how}", []):
             for replica in chosen:
-                with suppress(FileNotFoundError):  # deleted, compacted, or in quarantine
+                with suppress(FileNotFoundError):  # the replica may have been deleted, compacted or quarantined
                     site.damaged.add(corrupt(site.folder(name), replica, how, rng))
 
 
 async def _expendable_replicas(site: Site, name: str, rng: Random) -> list[Replica]:
-    """Some replicas and fragments on a disk, of referenced chunks that other disks can serve. Raises TrilithError."""
+    """Return a few replicas or fragments on a daemon's disk that can be corrupted without losing data.
+
+    They belong to referenced chunks that other disks can still serve. Raises TrilithError if the cluster does not
+    respond.
+    """
     folder = site.folder(name)
     disk_id = bytes.fromhex(read_format(folder).disk_id)
     live = await trio.to_thread.run_sync(lambda: [one for one in replicas(folder) if one.state == "live"])
@@ -67,7 +71,8 @@ async def _expendable_replicas(site: Site, name: str, rng: Random) -> list[Repli
     chunks = await read_named(MetaCalls(site.meta, until=deadline), tuple(drawn))
     ids = [file.chunk_id for chunk in chunks for file in chunk.files]
     others = await find_replicas({node: ids for node in site.nodes.up() if node.disk_id != disk_id}, deadline)
-    unrepaired = {one.name[1] for one in site.unrepaired()}  # on any disk
+    # Ids of the chunk files that are still corrupt, on any disk.
+    unrepaired = {one.name[1] for one in site.unrepaired()}
     expendable: dict[bytes, bool] = {}
     for chunk in chunks:
         is_safe = Located.of(chunk, others).confirmed().state != "lost"
@@ -77,14 +82,14 @@ async def _expendable_replicas(site: Site, name: str, rng: Random) -> list[Repli
 
 
 async def wipe(site: Site, rng: Random) -> None:
-    """Empty the folder of a chunk daemon, and take it into use as a new disk."""
+    """Wipe the folder of a random chunk daemon, and bring the empty folder into service as a new disk."""
     names = site.idle(site.daemons)
     is_killed = rng.random() < 0.5
     if not names or not site.wipes_left:
         return
     name = rng.choice(names)
     async with site.disk_lock:
-        with site.reserved(site.daemons):  # repairs need them
+        with site.reserved(site.daemons):  # keeps faults away from the daemons, which must finish pending repairs
             is_expendable = await _is_expendable(site, name)
         if not is_expendable or name not in site.victims():
             return
@@ -100,20 +105,20 @@ async def wipe(site: Site, rng: Random) -> None:
             folder.mkdir(mode=0o700)
             await trio.to_thread.run_sync(shutil.rmtree, old)
             if not await poll(lambda: process.poll() is not None, NOTICED_S_MAX):
-                site.violation(f"{name} still runs {NOTICED_S_MAX:.0f} s after its disk was emptied")
+                site.violation(f"{name} is still running {NOTICED_S_MAX:.0f} s after its disk was wiped")
                 process.kill()
             await _replace(site, name)
 
 
 async def _is_expendable(site: Site, name: str) -> bool:
-    """Wait until each chunk on a disk has a good replica on another one. False: that takes too long."""
+    """Wait until every chunk on a daemon's disk has an intact replica on another disk. Return False on timeout."""
     with trio.move_on_after(REPAIRED_S_MAX):
         while True:
             try:
                 if not site.unrepaired() and await _is_elsewhere(site, name):
                     return True
             except TrilithError:
-                pass  # the metadata has a fault, too
+                pass  # the members may have a fault at the same time; try again
             await trio.sleep(1)
     return False
 
@@ -124,16 +129,17 @@ async def _is_elsewhere(site: Site, name: str) -> bool:
 
 
 async def _replace(site: Site, name: str) -> None:
-    """Run `trilith disk replace`, and start the daemon when its disk is prepared."""
+    """Run `trilith disk replace`, and start the chunk daemon as soon as the command has prepared its disk."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_start_prepared, site, name)
-        # DiskInUse: an earlier attempt has failed after its commit
+        # The error DiskInUse counts as success: it means that an earlier attempt failed after it had committed the
+        # replacement.
         if not await site.repeat_node_command("replace", name, within_s=REPLACED_S_MAX, done_if=b"DiskInUse"):
             nursery.cancel_scope.cancel()
 
 
 async def _start_prepared(site: Site, name: str) -> None:
     format_file = Layout(site.folder(name)).format
-    while not format_file.exists():  # noqa: ASYNC110 - another process writes it
+    while not format_file.exists():  # noqa: ASYNC110 - another process creates the file
         await trio.sleep(0.05)
     await site.harness.restart(name)

@@ -1,4 +1,4 @@
-"""Chunk daemons join and leave while the others have faults."""
+"""Adds, drains and removes chunk daemons while other faults are being injected."""
 
 import math
 import signal
@@ -11,16 +11,16 @@ from cluster.config import FILE_NAME, load
 from cluster.process import write_pid
 
 CHANGED_S_MAX = 1200.0
-"""How long a node may take to join, or to be drained and removed."""
+"""The timeout for adding a chunk daemon, or for draining and removing one."""
 
 WIPES_PER_DRAIN = 1
-"""Disks that are emptied while another one is drained."""
+"""The maximum number of disks that may be wiped while another disk is being drained."""
 
 
 async def change_nodes(site: Site, rng: Random) -> None:
-    """Add a chunk daemon; if there is one more than at the start, drain and remove any of them."""
+    """Add a chunk daemon, or drain and remove a random daemon if the cluster has more daemons than at the start."""
     if len(site.daemons) <= CHUNKDS:
-        with site.fault("node", "one is added", []):
+        with site.fault("node", "a chunk daemon is added", []):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_start_added, site)
                 await _change(site, "add")
@@ -40,7 +40,8 @@ async def change_nodes(site: Site, rng: Random) -> None:
 
 async def _remove(site: Site, name: str) -> None:
     if not (await _change(site, "drain", name) and await _change(site, "remove", name)):
-        await _change(site, "drain", name, "--cancel")  # later checks expect chunks on each disk
+        # Cancels the drain, because later checks expect chunks on every disk.
+        await _change(site, "drain", name, "--cancel")
         return
     process = site.roles.processes.pop(name)
     site.roles.config = load(site.roles.folder / FILE_NAME)
@@ -49,8 +50,9 @@ async def _remove(site: Site, name: str) -> None:
 
 
 async def _start_added(site: Site) -> None:
-    """Start the process of a new section, as a supervisor does."""
-    while len((config := load(site.roles.folder / FILE_NAME)).chunkd) == len(site.daemons):  # noqa: ASYNC110 - the command writes it
+    """Wait until a new chunk daemon appears in the configuration, and start its process, as a supervisor would."""
+    # Waits for `trilith node add`.
+    while len((config := load(site.roles.folder / FILE_NAME)).chunkd) == len(site.daemons):  # noqa: ASYNC110
         await trio.sleep(0.1)
     site.roles.config = config
     name = site.daemons[-1]

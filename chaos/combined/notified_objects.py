@@ -1,7 +1,8 @@
-"""Objects whose changes go to a webhook. Each acknowledged write must arrive, and nothing that was not written. The
-first deliveries of each key must be in the order of its writes.
+"""A client that writes objects whose changes are sent to a webhook as event notifications.
 
-Each write has a content of its own, so the ETag in an event identifies the write.
+Every acknowledged write must produce an event, and no event may arrive without a write. For each key, the first
+deliveries of its events must be in the order of its writes. Each write has unique content, so the ETag in an event
+identifies the write.
 """
 
 import hashlib
@@ -20,13 +21,16 @@ from chaos.harness.webhook import Posted, Webhook, subscribe
 
 _BUCKET = "notified"
 _KEYS = 4
-"""Of each writer: so few that most keys have several events waiting."""
+"""The number of keys that each writer uses. It is small, so that most keys have several undelivered events."""
 
 _RETRY_S = 0.2
 
 
 class NotifiedObjects:
-    """The objects of one cluster. The webhook listens on `host`, and rejects the share `rejected` of all requests."""
+    """Writes objects, receives their events on a webhook, and verifies the deliveries.
+
+    The webhook listens on `host`, and rejects a share `rejected` of all requests.
+    """
 
     def __init__(self, access: Access, seed: int, rejected: float = 0.01, host: str = "127.0.0.1") -> None:
         self.webhook = Webhook(self._respond, host)
@@ -37,15 +41,16 @@ class NotifiedObjects:
         self._sent: set[str] = set()
         self._awaited: set[str] = set()
         self._written: dict[str, list[str]] = defaultdict(list)  # the ETags of acknowledged writes, by key
-        self._arrived: dict[str, dict[str, str]] = defaultdict(dict)  # the sequencer by ETag in order of arrival
+        # For each key, the events' sequencers by ETag, in order of arrival.
+        self._arrived: dict[str, dict[str, str]] = defaultdict(dict)
 
     @property
     def arrived(self) -> int:
-        """How many different events the webhook has taken."""
+        """The number of distinct events that the webhook has accepted."""
         return sum(map(len, self._arrived.values()))
 
     async def prepare(self, nursery: trio.Nursery, operator: Access) -> None:
-        """Start the webhook, and create the bucket, the target and the rule."""
+        """Start the webhook, and create the bucket, the notification target and the notification rule."""
         await nursery.start(self.webhook.run)
         connection = Connection(self._access)
         response = await connection.request("PUT", bucket_path(_BUCKET))
@@ -54,7 +59,7 @@ class NotifiedObjects:
         await subscribe(Connection(operator), _BUCKET, self.webhook)
 
     async def write(self, writer: int, interval_s: float = 0.0) -> None:
-        """Write the keys of one writer until cancelled."""
+        """Repeatedly overwrite the keys that belong to this writer, until cancelled."""
         connection = Connection(self._access)
         try:
             while True:
@@ -66,7 +71,7 @@ class NotifiedObjects:
     async def check(self, timeout_s: float, report: Callable[[str], object]) -> None:
         """Wait for the events of all acknowledged writes, and report each violation."""
         with trio.move_on_after(timeout_s):
-            while self._awaited:  # noqa: ASYNC110 - only the end of a run waits for this
+            while self._awaited:  # noqa: ASYNC110 - polls only once, at the end of a run
                 await trio.sleep(_RETRY_S)
         for violation in self._violations():
             report(violation)
@@ -76,11 +81,11 @@ class NotifiedObjects:
             yield f"the events of {len(self._awaited)} acknowledged writes in {_BUCKET} have not arrived"
         for key, arrived in self._arrived.items():
             if not self._sent.issuperset(arrived):
-                yield f"{_BUCKET}/{key} has an event of no write"
+                yield f"the webhook received an event for {_BUCKET}/{key} that matches no write"
             written = [etag for etag in self._written[key] if etag in arrived]
             known, sequencers = set(written), list(arrived.values())
             if [etag for etag in arrived if etag in known] != written or sequencers != sorted(sequencers):
-                yield f"the first deliveries of {_BUCKET}/{key} are not in the order of its writes"
+                yield f"the events for {_BUCKET}/{key} were not first delivered in the order of the writes"
 
     async def _put(self, connection: Connection, key: str) -> bool:
         body = b"%d" % len(self._sent)

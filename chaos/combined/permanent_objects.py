@@ -1,5 +1,8 @@
-"""Objects that are stored before the first fault, and never changed: all must be readable at the end, and the disks
-must have equal shares of them, whatever was added, drained, removed and replaced meanwhile."""
+"""Objects that are stored before the first fault and never changed.
+
+At the end, all of them must be readable, and their replicas must be spread evenly over the disks, whichever disks were
+added, drained, removed or replaced in the meantime.
+"""
 
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
@@ -19,25 +22,25 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetHolders
 
 OBJECTS = 1500
-"""Enough that chance alone changes no disk's share by a tenth: with five disks that would be 4.7 standard
-deviations."""
+"""The number of permanent objects. It is large enough that chance alone does not change a disk's share by 10 %, which
+would be 4.7 standard deviations with five disks."""
 
 OBJECT_BYTES = 5000
-"""Not inline (`limits.inline_bytes`)."""
+"""The size of each permanent object. It is too large to be stored inline (`limits.inline_bytes`)."""
 
 COPIES = 3
-"""Replicas of each chunk in a new bucket."""
+"""The default number of replicas of each chunk in a new bucket."""
 
 SHARE_ERROR_MAX = 0.1
-"""By how much a disk's share may differ from the mean."""
+"""The largest allowed relative difference between a disk's number of replicas and the mean."""
 
 type Request = Callable[[Connection, str], Awaitable[bool]]
-"""Sends the request for one key, and returns whether it succeeded."""
+"""A function that sends the request for one key, and returns whether it succeeded."""
 
 _BUCKET = "permanent"
 _CLIENTS = 16
 _STORED_S_MAX = 600.0
-"""No fault lasts meanwhile, but the machine may be busy."""
+"""The timeout for storing all objects. No fault is injected during that time, but the machine may be busy."""
 
 _READ_S_MAX = 120.0
 _RETRY_S = 0.5
@@ -45,7 +48,7 @@ _POLL_S = 2.0
 
 
 class PermanentObjects:
-    """The objects of one site, each with one chunk."""
+    """Stores single-chunk objects before the faults, and verifies their content and their distribution afterwards."""
 
     def __init__(self, site: Site) -> None:
         self._site = site
@@ -64,10 +67,11 @@ class PermanentObjects:
             return response.status < 300
 
         failed = await self._each(put, _STORED_S_MAX)
-        assert not failed, f"{len(failed)} objects were not stored before the first fault"
+        assert not failed, f"{len(failed)} objects could not be stored before the first fault"
 
     async def check(self) -> None:
-        """Read all, and compare the shares of the disks. Differences are violations."""
+        """Verify all objects, and check that their replicas are spread evenly over the disks. Records a violation
+        otherwise."""
 
         async def get(connection: Connection, key: str) -> bool:
             response = await connection.request("GET", object_path(Name(_BUCKET, key)))
@@ -81,10 +85,13 @@ class PermanentObjects:
             while not are_equal(shares := await self._shares()):  # noqa: ASYNC110 - the steward moves replicas
                 await trio.sleep(_POLL_S)
             return
-        self._site.violation(f"after {RECOVERED_S_MAX:.0f} s the disks have unequal shares: {shares}")
+        self._site.violation(
+            f"after {RECOVERED_S_MAX:.0f} s the replicas are still not spread evenly over the disks: {shares}"
+        )
 
     async def _each(self, request: Request, seconds: float) -> list[str]:
-        """Send a request for each object, until it succeeds or time is up. Returns the keys that are left."""
+        """Send a request for each object, with retries for up to `seconds`. Return the keys whose request never
+        succeeded."""
         left = dict.fromkeys(self._bodies)
 
         async def client(keys: tuple[str, ...]) -> None:
@@ -107,7 +114,8 @@ class PermanentObjects:
         return list(left)
 
     async def _shares(self) -> dict[str, int]:
-        """How many of the chunks each disk in use has, by its node, as the metadata knows it."""
+        """Return how many of these objects' replicas each disk in use stores according to the metadata, by the name of
+        its daemon."""
         ids = [name_chunk(body)[0] for body in self._bodies.values()]
         shares: Counter[bytes] = Counter()
         for some in batched(ids, 1000, strict=False):
@@ -119,7 +127,8 @@ class PermanentObjects:
 
 
 def are_equal(shares: Mapping[str, int]) -> bool:
-    """Whether the shares add up to all replicas, and none differs from the mean by more than SHARE_ERROR_MAX."""
+    """Return whether the disks together store all replicas, and no disk differs from the mean by more than
+    `SHARE_ERROR_MAX`."""
     mean = OBJECTS * COPIES / len(shares)
     return sum(shares.values()) == OBJECTS * COPIES and all(
         abs(share - mean) <= SHARE_ERROR_MAX * mean for share in shares.values()

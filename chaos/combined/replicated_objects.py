@@ -1,5 +1,9 @@
-"""Objects in a bucket that is replicated to another bucket of the same cluster, so the faults hit both sides. In the
-end the second bucket must have the versions of the first: each once, in order, with its id and date."""
+"""A client that writes to a bucket that is replicated to another bucket of the same cluster, so that the faults hit
+both sides.
+
+At the end, the target bucket must have every version of the source bucket exactly once, in order, and with the same id
+and date.
+"""
 
 from contextlib import suppress
 from random import Random
@@ -20,7 +24,7 @@ _PAUSE_S = 0.5
 
 
 class ReplicatedObjects:
-    """The two buckets of one cluster."""
+    """Writes to a replicated bucket, and verifies that the target bucket receives the same versions."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
@@ -28,7 +32,7 @@ class ReplicatedObjects:
         self._random = Random(f"{site.seed} replicated")
 
     async def set_rule(self) -> None:
-        """Create the buckets, the target and the rule."""
+        """Create both buckets, the replication target and the replication rule."""
         for bucket in (_SOURCE, _TARGET):
             await self._call("PUT", bucket_path(bucket))
             await self._call("PUT", f"{bucket_path(bucket)}/versioning", {"versioning": "enabled"})
@@ -38,7 +42,8 @@ class ReplicatedObjects:
         await self._call("PUT", f"{bucket_path(_SOURCE)}/replication", {"Rules": [rule]})
 
     async def run(self) -> None:
-        """Overwrite and delete keys until cancelled. The outcomes do not matter, because the check lists the source."""
+        """Overwrite and delete keys until cancelled. Failed requests are ignored, because the check compares the target
+        with a listing of the source."""
         connection = Connection(self._access)
         try:
             while True:
@@ -51,7 +56,8 @@ class ReplicatedObjects:
             connection.close_nowait()
 
     async def check(self, timeout_s: float) -> None:
-        """Wait for the backlog to drain, and compare the buckets."""
+        """Wait until replication has caught up, and compare the versions of both buckets. Records a violation on a
+        difference or a timeout."""
         deadline = trio.current_time() + timeout_s
         while (link := (await self._call("GET", f"{bucket_path(_SOURCE)}/replication"))["links"][0])["waiting"]:
             if trio.current_time() > deadline:
@@ -59,7 +65,10 @@ class ReplicatedObjects:
                 return
             await trio.sleep(_PAUSE_S)
         if await self._versions(_SOURCE) != await self._versions(_TARGET):
-            self._site.violation(f"{_TARGET} has other versions than {_SOURCE}, or has them in another order")
+            self._site.violation(
+                f"the versions in the bucket {_TARGET} differ from those in the bucket {_SOURCE}, "
+                "or are in a different order"
+            )
 
     async def _versions(self, bucket: str) -> list[tuple[str, str, str, str | None]]:
         found: list[tuple[str, str, str, str | None]] = []

@@ -1,5 +1,8 @@
-"""Objects in a bucket whose inventory makes one report after the other. A report must have each object that was
-acknowledged before its start once, and none that was sent after its start."""
+"""A client that writes objects while the bucket's inventory produces one report after another.
+
+A report must list each object that was acknowledged before the report started exactly once, and no object that was sent
+after it started.
+"""
 
 import csv
 import gzip
@@ -31,7 +34,8 @@ _PAUSE_S = 0.5
 
 
 class ReportedObjects:
-    """The objects of one site. Their keys are in the order in which they were sent."""
+    """Writes objects, requests inventory reports, and verifies each report. The keys sort in the order in which they
+    were sent."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
@@ -40,24 +44,26 @@ class ReportedObjects:
         self._acknowledged: set[str] = set()
 
     async def store(self) -> None:
-        """Create the bucket with its inventory."""
+        """Create the bucket and its inventory configuration."""
         for path, body in ((bucket_path(_BUCKET), b""), (_INVENTORY, msgspec.json.encode(_CONFIGURATION))):
             response = await self._connection.request("PUT", path, body=body)
             assert response.status < 300, response.body
 
     async def run(self) -> None:
-        """Write and compare reports until cancelled."""
+        """Write objects, and request and verify inventory reports, until cancelled."""
         while True:
             await self._compare_report()
 
     async def check(self) -> None:
-        """A last report must be complete in time."""
+        """Request and verify a final inventory report. Records a violation if the report does not complete in time."""
         self._connection.close_nowait()
         with trio.move_on_after(RECOVERED_S_MAX) as waited:
             await self._compare_report()
         self._connection.close_nowait()
         if waited.cancelled_caught:
-            self._site.violation(f"after {RECOVERED_S_MAX:.0f} s the bucket {_BUCKET} has no new report")
+            self._site.violation(
+                f"no new inventory report of the bucket {_BUCKET} completed within {RECOVERED_S_MAX:.0f} s"
+            )
 
     async def _compare_report(self) -> None:
         while (started := await self._send("POST", f"{_INVENTORY}/reports")).status != 202:
@@ -66,11 +72,15 @@ class ReportedObjects:
         while (state := await self._json(_INVENTORY))["running"]:
             await self._write()
         if state["error"]:
-            self._site.violation(f"a report of the bucket {_BUCKET} has failed: {state['error']}")
-        elif state["last"]["id"] == msgspec.json.decode(started.body)["id"]:  # a late request may start another
+            self._site.violation(f"an inventory report of the bucket {_BUCKET} failed: {state['error']}")
+        # A delayed request may have started another report.
+        elif state["last"]["id"] == msgspec.json.decode(started.body)["id"]:
             listed = await self._keys_in(state["last"]["manifest"])
             if listed != sorted(set(listed)) or not needed <= set(listed) or max(listed, default="") > first_later:
-                self._site.violation(f"the report {state['last']['manifest']} does not show the state of its start")
+                self._site.violation(
+                    f"the inventory report {state['last']['manifest']} does not match the bucket's state at the start "
+                    "of the report"
+                )
             self._site.count("inventory reports")
 
     async def _keys_in(self, manifest: str) -> list[str]:
@@ -90,12 +100,13 @@ class ReportedObjects:
         return msgspec.json.decode(await self._get(path))
 
     async def _get(self, path: str) -> bytes:
-        while (response := await self._send("GET", path)).status != 200:  # noqa: ASYNC110 - the cluster
+        # Retries until the cluster responds.
+        while (response := await self._send("GET", path)).status != 200:  # noqa: ASYNC110
             await trio.sleep(_PAUSE_S)
         return response.body
 
     async def _send(self, method: str, path: str) -> Response:
-        """The response; its status is 0 if there was none."""
+        """Send a request and return the response. If the connection fails, the response has status 0."""
         with suppress(ConnectionFailed):
             return await self._connection.request(method, path)
         return Response()

@@ -1,5 +1,8 @@
-"""Objects that are rewritten while a client uses them: their bucket changes between replicas and a coding,
-and a lifecycle rule moves some to another storage class. At the end all rewrites must complete."""
+"""A client whose objects are rewritten in the background while it uses them.
+
+The bucket switches between replicas and erasure coding, and a lifecycle rule moves some objects to another storage
+class. At the end, all rewrites must complete.
+"""
 
 import itertools
 from contextlib import suppress
@@ -19,15 +22,18 @@ from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.rewrites import goal_of
 
 CLASS = "STANDARD_IA"
-"""It shares the disks of STANDARD, because a site has too few for two pools."""
+"""The storage class to which the lifecycle rule moves objects. It shares the disks of STANDARD, because the test
+cluster has too few disks for two pools."""
 
 MOVED_ABOVE = 3 * CODED_BYTES_MIN // 2
-"""The rule moves larger objects, which are half of all."""
+"""The size above which the lifecycle rule moves an object to the other storage class. Half of all objects are
+larger."""
 
 SCHEMES: tuple[Scheme, ...] = (Replicated(3), SCHEME)
 
 CHANGE_S = 15.0
-"""The time between two changes of the scheme (faults often keep a rewrite from ending in it)."""
+"""The time between two changes of the bucket's redundancy scheme. Faults often keep a rewrite from finishing within
+this time."""
 
 _RULE = {
     "Filter": {"ObjectSizeGreaterThan": MOVED_ABOVE},
@@ -37,12 +43,12 @@ _RULE = {
 
 
 class RewrittenObjects(CodedObjects):
-    """The objects of one site."""
+    """Writes, reads and verifies the objects of a bucket while their redundancy scheme and storage class change."""
 
     bucket = "rewritten"
 
     async def store(self) -> None:
-        """Store the objects that stay, and define the class and the rule."""
+        """Store the permanent objects, and create the storage class and the lifecycle rule."""
         await super().store()
         await self._site.meta.commit(AddClass(CLASS, SCHEME), deadline=trio.current_time() + RECOVERED_S_MAX)
         path = f"{bucket_path(self.bucket)}/lifecycle"
@@ -50,7 +56,7 @@ class RewrittenObjects(CodedObjects):
         assert response.status < 300, response.body
 
     async def run(self) -> None:
-        """Use the objects and change their scheme until cancelled."""
+        """Write and read objects while repeatedly changing the bucket's redundancy scheme, until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(super().run)
             for scheme in itertools.cycle(SCHEMES):
@@ -61,13 +67,15 @@ class RewrittenObjects(CodedObjects):
                 await trio.sleep(CHANGE_S)
 
     async def check(self) -> None:
-        """Wait until each object has its class and its scheme, and then read them all."""
+        """Wait until every object has the expected storage class and redundancy scheme, and then verify all objects."""
         with trio.move_on_after(RECOVERED_S_MAX) as waited:
             for target in self._bodies:
-                while not await self._is_settled(target.rpartition("/")[2]):  # noqa: ASYNC110 - the steward
+                while not await self._is_settled(target.rpartition("/")[2]):  # noqa: ASYNC110 - waits for the steward
                     await trio.sleep(1)
         if waited.cancelled_caught:
-            self._site.violation(f"after {RECOVERED_S_MAX:.0f} s {target} does not have its class or its scheme")
+            self._site.violation(
+                f"after {RECOVERED_S_MAX:.0f} s, {target} still has the wrong storage class or redundancy scheme"
+            )
         await super().check()
 
     async def _is_settled(self, key: str) -> bool:
@@ -76,6 +84,8 @@ class RewrittenObjects(CodedObjects):
         except TrilithError:
             return False
         version = found.version
-        assert isinstance(version.body, Parts), "it was stored by one PUT"
+        assert isinstance(version.body, Parts), (
+            "an object that was stored by a single PUT must have a body of the type Parts"
+        )
         has_class = class_name(version) == (CLASS if version.size > MOVED_ABOVE else STANDARD)
         return has_class and all(map(goal_of(found.bucket, version).has, version.body.parts))

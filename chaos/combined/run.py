@@ -1,7 +1,7 @@
-"""Injects all kinds of faults at the same time under load, and then checks everything that clients and operators rely
-on.
+"""Injects all kinds of faults at the same time under load, and then checks every guarantee that clients and operators
+rely on.
 
-Each kind repeats its faults with a random source of its own, so the seed determines the choices, but not their timing.
+Each kind of fault has its own random generator, so the seed determines the choices, but not their timing.
 """
 
 import shutil
@@ -49,42 +49,48 @@ KINDS: Mapping[str, tuple[Inject, float]] = {
     "wipe": (losses.wipe, 10),
     "node": (change_nodes, 5),
 }
-"""Each kind of fault, and the longest pause between two of them in seconds."""
+"""For each kind of fault, the function that injects it and the longest pause in seconds between two such faults."""
 
 NOTIFIED_S = 0.2
 """The pause between two writes that cause a notification."""
 
 BANK_CLIENTS = 2
 BANK_INTERVAL_S = 0.25
-"""The clients that transfer money beside all others, and the time between two operations of each."""
+"""The number of clients that transfer money alongside the other workloads, and the time between two operations of such
+a client."""
 
 FIRST_WRITES = 100
 FIRST_WRITES_S_MAX = 120.0
-"""Acknowledged writes before the first fault, and how long to wait for them."""
+"""The number of acknowledged writes to wait for before the first fault, and the timeout for that wait."""
 
 RESUMED_S_MAX = 30.0
-"""How long a kind waits for a write after its last fault: those of others may last longer."""
+"""How long to wait for an acknowledged write after a fault, before injecting the next fault of that kind. The wait is
+limited because faults of other kinds may still block writes."""
 
 FAULT_S_MAX = 2500.0
-"""A fault that takes longer will never end: the longest waits for repairs, and then for a replacement."""
+"""The timeout after which a fault counts as stuck. It allows for the slowest fault, which waits for repairs and then
+for a disk replacement."""
 
 
 def unavailable(kind: str) -> str | None:
-    """Why this machine cannot have faults of a kind, or None."""
+    """Return the reason why this machine cannot inject faults of this kind, or None if it can."""
     if kind != "disk":
         return None
     if shutil.which("strace") is None:
         return "it needs strace: apt-get install strace"
-    # As above.
+    # Runs a fixed command line, with strace from the PATH.
     done = subprocess.run(["strace", "-o", "/dev/null", "true"], capture_output=True, check=False)  # noqa: S607
-    return None if done.returncode == 0 else f"strace does not work here: {done.stderr.decode()}"
+    return None if done.returncode == 0 else f"strace does not work on this machine: {done.stderr.decode()}"
 
 
 async def run(
     folder: Path, kinds: Sequence[str], minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]
 ) -> Run:
-    """Inject faults of these kinds into a new cluster in `folder`, and check it. `pauses`: factor for those between
-    faults, for slow machines. After a violation the history and an account of it are beside the folder."""
+    """Inject faults of the given kinds into a new cluster in `folder`, and check the cluster afterwards.
+
+    `pauses` multiplies the pauses between faults, for slow machines. After a violation, the history and a report are
+    written next to `folder`.
+    """
     async with Site.running(folder, ",".join(kinds), **options) as site:
         harness, interval_s = site.harness, site.harness.interval_s
         permanent, shared = PermanentObjects(site), SharedContents(site)
@@ -121,9 +127,9 @@ async def run(
                 loading.start_soon(bank.run, BANK_CLIENTS, max(interval_s, BANK_INTERVAL_S))
                 began = await _inject(site, kinds, minutes, pauses)
                 loading.cancel_scope.cancel()
-            harness.say("waiting for recovery")
+            harness.say("waiting for the cluster to recover")
             await wait_recovered(site)
-            await reported.check()  # a running report would change the usage
+            await reported.check()  # comes first, because a running inventory report would change the usage
             await compare_usage(site)
             for objects in (permanent, shared, expiring, locked, imported, *large, encrypted, backups):
                 await objects.check()
@@ -137,9 +143,9 @@ async def run(
 
 
 async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]) -> Run:
-    """Let all clients transfer money (`chaos.load.bank`) in a new cluster, under kills and partitions.
+    """Run the money transfer workload (`chaos.load.bank`) on a new cluster, while injecting kills and partitions.
 
-    The chunk daemons are spared, so that more faults hit the processes that decide transactions.
+    The chunk daemons get no faults, so that more faults hit the processes that decide transactions.
     """
     kinds = ("kill", "partition")
     async with Site.running(folder, ",".join(kinds), **options) as site, trio.open_nursery() as nursery:
@@ -151,7 +157,7 @@ async def run_transfers(folder: Path, minutes: float, pauses: float = 1.0, **opt
             with site.reserved(site.daemons):
                 began = await _inject(site, kinds, minutes, pauses)
             loading.cancel_scope.cancel()
-        harness.say("waiting for recovery")
+        harness.say("waiting for the cluster to recover")
         await wait_recovered(site)
         await _check_bank(site, bank)
         await check_history(harness)
@@ -169,7 +175,7 @@ async def _open_bank(site: Site) -> Bank:
 
 
 async def _check_bank(site: Site, bank: Bank) -> None:
-    """After a violation, the bank's history is beside the cluster's folder."""
+    """Check the money transfers. After a violation, write their history next to the cluster's folder."""
     for violation in await bank.check():
         site.violation(violation)
     site.harness.run.counts.update(bank.counts)
@@ -178,7 +184,8 @@ async def _check_bank(site: Site, bank: Bank) -> None:
 
 
 async def _inject(site: Site, kinds: Sequence[str], minutes: float, pauses: float) -> float:
-    """Inject faults, as soon as the load has begun. Returns the time at which they began."""
+    """Wait for the first acknowledged writes, inject faults for `minutes`, and return the time at which the faults
+    began."""
     progress = site.harness.load.progress
     with trio.move_on_after(FIRST_WRITES_S_MAX):
         while progress.acknowledged < FIRST_WRITES:
@@ -191,7 +198,8 @@ async def _inject(site: Site, kinds: Sequence[str], minutes: float, pauses: floa
 
 
 def _conclude(site: Site, folder: Path, began: float, minutes: float) -> Run:
-    """Count what has happened, and write an account if something is wrong."""
+    """Add the fault counts and timings to the run's result, write a report if there was a violation, and return the
+    result."""
     found = site.harness.run
     found.faults = len(site.faults)
     for fault in site.faults:
@@ -204,7 +212,7 @@ def _conclude(site: Site, folder: Path, began: float, minutes: float) -> Run:
 
 
 async def _repeat(site: Site, kind: str, until: float, pauses: float) -> None:
-    """Inject one fault of a kind after the other."""
+    """Inject faults of one kind, one after another, until the time `until`."""
     inject, pause_s_max = KINDS[kind]
     rng = Random(f"{site.harness.run.seed} {kind}")
     while True:
@@ -216,6 +224,6 @@ async def _repeat(site: Site, kind: str, until: float, pauses: float) -> None:
         with trio.move_on_after(FAULT_S_MAX) as waited:
             await inject(site, rng)
         if waited.cancelled_caught:
-            site.violation(f"a fault of the kind {kind} did not end in {FAULT_S_MAX:.0f} s")
+            site.violation(f"a fault of the kind {kind} did not finish within {FAULT_S_MAX:.0f} s")
         with trio.move_on_after(RESUMED_S_MAX):
             await site.harness.load.progress.acknowledged_since(trio.current_time())

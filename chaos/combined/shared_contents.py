@@ -1,8 +1,9 @@
-"""Clients that store, copy and delete the same few contents again and again, so that garbage collection deletes chunks
-while other objects refer to them again.
+"""Clients that repeatedly store, copy and delete the same few contents, so that garbage collection deletes chunks while
+new objects reference them again.
 
-Each key has one client, which knows what it must read. After a write without a definite response it uses another key.
-At the end all objects are deleted, and then no disk may have any of the contents.
+Each key belongs to one client, which therefore knows what a read must return. After a write with an unknown outcome,
+the client abandons the key and uses a new key. At the end, all objects are deleted, and then no disk may store any of
+the contents.
 """
 
 from collections.abc import Awaitable, Callable
@@ -21,14 +22,15 @@ from chunkd.store.contents import Replica, replicas
 from cluster.limits import CHUNK_BYTES
 
 SIZES = (5_000,) * 8 + (65_536, 70_000) * 2 + (200_000, 200_000, 1_000_000, CHUNK_BYTES + 5_000)
-"""Of the contents: none is inline, and one has two chunks."""
+"""The sizes of the shared contents. None of them is stored inline, and the largest has two chunks."""
 
 CLIENTS = 4
 KEYS = 5
-"""For each client: few, so that most chunks often have no reference."""
+"""The number of keys of each client. It is small, so that most chunks are often unreferenced."""
 
 COLLECTED_S_MAX = 300.0
-"""How long garbage collection may take at the end: several times the horizon of the site."""
+"""The timeout for garbage collection at the end of a run. It is several times the cluster's garbage collection delay
+(`horizon_s`)."""
 
 _QUOTA = b'{"bytes_max": 1000000000000000}'
 _BUCKET = "shared"
@@ -38,7 +40,8 @@ _MIX = {"put": 0.35, "copy": 0.1, "delete": 0.35, "get": 0.2}
 
 @dataclass
 class _Owner:
-    """One client: what each of its keys has, None for a key without an object."""
+    """The state of one client. `keys` maps each of its keys to the index of the expected content, or to None if the key
+    has no object."""
 
     number: int
     rng: Random
@@ -47,13 +50,13 @@ class _Owner:
     created: int = 0
 
     def add_key(self) -> None:
-        """Use another key."""
+        """Add a new key that has no object yet."""
         self.keys[f"{self.number}/{self.created:06d}"] = None
         self.created += 1
 
 
 class SharedContents:
-    """The load on one site."""
+    """Stores, copies and deletes objects that share their chunks, and verifies the reads and the garbage collection."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
@@ -66,9 +69,10 @@ class SharedContents:
         self._abandoned: set[str] = set()
 
     async def run(self, interval_s: float) -> None:
-        """Create the bucket, and run all clients until cancelled; each begins one request in `interval_s` at most."""
+        """Create the bucket, and run all clients until cancelled. Each client starts at most one request per
+        `interval_s`."""
         await _repeat(self._succeeds, self._owners[0].connection, "PUT", bucket_path(_BUCKET))
-        # This quota is never reached. The final check verifies its count.
+        # This quota is never reached. It is set so that the final consistency check verifies the quota's usage counter.
         await _repeat(self._succeeds, self._owners[0].connection, "PUT", f"{bucket_path(_BUCKET)}/quota", _QUOTA)
         async with trio.open_nursery() as nursery:
             for owner in self._owners:
@@ -77,16 +81,20 @@ class SharedContents:
                 nursery.start_soon(self._work, owner, interval_s)
 
     async def check(self) -> None:
-        """Read all objects, delete them, and wait until their chunks are gone. Differences are violations."""
+        """Verify all objects, delete them, and wait until their chunks are gone. Records a violation for each
+        problem."""
         async with trio.open_nursery() as nursery:
             for owner in self._owners:
                 nursery.start_soon(self._read_and_delete, owner)
         left: list[Replica] = []
         with trio.move_on_after(COLLECTED_S_MAX):
-            while left := await trio.to_thread.run_sync(self._replicas):  # noqa: ASYNC110 - garbage collection deletes them
+            # Waits for garbage collection.
+            while left := await trio.to_thread.run_sync(self._replicas):  # noqa: ASYNC110
                 await trio.sleep(1)
             return
-        self._site.violation(f"{COLLECTED_S_MAX:.0f} s after all objects were deleted there are {left[:10]}")
+        self._site.violation(
+            f"these replicas still exist {COLLECTED_S_MAX:.0f} s after all their objects were deleted: {left[:10]}"
+        )
 
     async def _read_and_delete(self, owner: _Owner) -> None:
         for key in owner.keys:
@@ -119,7 +127,7 @@ class SharedContents:
     async def _write(
         self, owner: _Owner, key: str, method: str, content: int | None, *, body: bytes = b"", headers: str = ""
     ) -> None:
-        """Change a key. If that may have happened without a response, the key is not used again."""
+        """PUT, copy or DELETE a key. If the outcome is unknown, abandon the key and add a new key."""
         response = None
         try:
             response = await self._send(owner.connection, method, key, body=body, headers=headers)
@@ -136,7 +144,8 @@ class SharedContents:
             self._site.violation(f"{method} {_BUCKET}/{key}: {response.status} {response.body[:300]!r}")
 
     async def _read(self, owner: _Owner, key: str) -> bool:
-        """Read a key, and compare it with what it must have. Returns whether there was a response."""
+        """Read a key, and record a violation if its content is not the expected one. Return whether the cluster served
+        the request."""
         content = owner.keys[key]
         response = await self._send(owner.connection, "GET", key)
         if response is None or response.status in (503, 507):
@@ -145,7 +154,7 @@ class SharedContents:
         found = response.body if response.status == 200 else None
         if found != (None if content is None else self._contents[content]) or response.status not in (200, 404):
             expected = "nothing" if content is None else f"content {content}"
-            text = f"{response.status} and {len(response.body)} bytes"
+            text = f"status {response.status} with {len(response.body)} bytes"
             self._site.violation(f"GET {_BUCKET}/{key} returned {text} instead of {expected}")
         return True
 
@@ -158,14 +167,14 @@ class SharedContents:
             return None
 
     async def _succeeds(self, connection: Connection, method: str, path: str, body: bytes = b"") -> bool:
-        """Whether a request succeeds, or was not necessary."""
+        """Send a request, and return whether it succeeded or was unnecessary (404 or 409)."""
         try:
             return (await connection.request(method, path, body=body)).status in (200, 201, 204, 404, 409)
         except ConnectionFailed:
             return False
 
     def _replicas(self) -> list[Replica]:
-        """The replicas of the contents on all disks."""
+        """Return the live replicas of the shared contents on all disks."""
         names = {
             name_chunk(memoryview(data)[start : start + CHUNK_BYTES])[0]
             for data in self._contents
@@ -176,8 +185,8 @@ class SharedContents:
 
 
 async def _repeat[*Arguments](attempt: Callable[[*Arguments], Awaitable[bool]], *arguments: *Arguments) -> None:
-    """Repeat an attempt until it succeeds."""
-    while not await attempt(*arguments):  # noqa: ASYNC110 - the cluster has faults
+    """Call `attempt` repeatedly until it returns True."""
+    while not await attempt(*arguments):  # noqa: ASYNC110 - retries while the cluster has faults
         await trio.sleep(_PAUSE_S)
 
 

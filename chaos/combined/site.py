@@ -1,7 +1,8 @@
-"""The cluster that gets all kinds of faults at the same time, and which of its parts have one at the moment.
+"""The cluster under test for combined faults, with a record of which processes and links currently have a fault.
 
-Its timings are so short that garbage collection, the search for orphans, scrub and repair all run during a test. A
-process has one fault at a time, and so has a link. One that ends without a fault is a violation, and is restarted.
+The cluster's timings are short enough that garbage collection, the orphan search, scrub and repair all run during a
+test. Each process and each link has at most one fault at a time. A process that exits without an injected fault counts
+as a violation, and is restarted.
 """
 
 import math
@@ -33,14 +34,19 @@ CHUNKDS = 4
 APIS = 2
 
 OUT_MAX = {"member": 1, "chunkd": 2, "api": 1, "steward": 1}
-"""How many processes of a kind may have a fault at the same time: the others can still serve."""
+"""The maximum number of processes of each kind that may have a fault at the same time, so that the others can keep
+serving."""
 
 STEWARD_REST_S = 45.0
-"""Time between two faults of the only steward: it waits up to ten seconds for its lease, and then moves replicas."""
+"""The minimum time between two faults of the only steward. After a fault, the steward waits up to ten seconds for its
+lease, and then needs time to move replicas."""
 
 ABSENT_AFTER_S = 40.0
-"""Chosen: longer than a process needs to start on a slow machine. Else each restart of a daemon costs the repair of all
-its chunks, and a drain never ends, because lost replicas are made first."""
+"""The time after which the replicas of an unreachable chunk daemon are recreated elsewhere.
+
+It is longer than a process needs to start on a slow machine. Otherwise each restart of a daemon would trigger the
+repair of all its chunks, and a drain would never finish, because lost replicas have priority.
+"""
 
 TIMINGS = {
     "heartbeat_s": 0.2,
@@ -57,21 +63,25 @@ TIMINGS = {
     "lifecycle_day_s": 2.0,
     "scrub_interval_s": 15.0,
     "chunk_scrub_s": 30.0,
-    "upload_abandoned_s": 3 * UPLOAD_S_MAX,  # state time may pass at twice the real speed
+    "upload_abandoned_s": 3 * UPLOAD_S_MAX,  # the metadata's clock (state time) may run at twice the real speed
 }
-"""Chosen: a dozen processes on two busy cores keep a leader; garbage is deleted after some seconds, and orphans and
-missing replicas are searched for twice a minute."""
+"""The timing settings of the cluster under test.
+
+With these values, a dozen processes on two busy cores keep a stable leader, garbage is deleted after a few seconds, and
+the steward searches for orphans and missing replicas twice a minute.
+"""
 
 WATCH_S = 0.2
 
 RETRY_S = 1.0
 RETRIES_MIN = 60
-"""The first pause after a command has failed. It doubles, until this many fit into the command's time."""
+"""`RETRY_S` is the first pause after a failed command. The pause then doubles, but stays short enough that
+`RETRIES_MIN` retries fit into the command's timeout."""
 
 
 @dataclass(eq=False)
 class Fault:
-    """A fault that was injected, with its begin and end on the clock of the history."""
+    """An injected fault, with its start and end time on the same clock as the operation history."""
 
     kind: str
     what: str
@@ -80,14 +90,15 @@ class Fault:
 
 
 class ClientSite(Protocol):
-    """What the clients of this package need of a cluster: a `Site`, or a simulated one (`chaos.sim.whole`)."""
+    """The interface that the workloads in this package need from a cluster. It is implemented by `Site` and by the
+    simulated cluster in `chaos.sim.whole`."""
 
     @property
     def seed(self) -> int: ...
 
     @property
     def directory(self) -> Path:
-        """The folder that commands are given."""
+        """The cluster folder, which is passed to `trilith` commands."""
 
     @property
     def meta(self) -> Metadata: ...
@@ -95,7 +106,7 @@ class ClientSite(Protocol):
     def access(self, *, operator: bool = False, api: int = 0) -> Access: ...
 
     def disks(self) -> list[Path]:
-        """The folders of all chunk daemons."""
+        """Return the folders of all chunk daemons."""
 
     def count(self, what: str) -> None: ...
 
@@ -106,7 +117,7 @@ class ClientSite(Protocol):
 
 @dataclass
 class Site:
-    """The running cluster, its load, and the faults so far."""
+    """The running cluster under test, with its client load and the faults injected so far."""
 
     harness: Harness[Network]
     meta: MetaClient
@@ -114,18 +125,20 @@ class Site:
     faults: list[Fault] = field(default_factory=list)
     damaged: set[Damage] = field(default_factory=set)
     disk_lock: trio.Lock = field(default_factory=trio.Lock)
-    """Held while replicas are destroyed, and until that was found to be safe."""
+    """The lock that a fault holds while it checks that destroying replicas is safe, and while it destroys them."""
     wipes_left: float = math.inf
-    """How many disks may still be emptied: few while one is drained, because lost replicas are restored first."""
+    """The number of disks that may still be wiped. It is limited during a drain, because repairing lost replicas has
+    priority over the drain."""
     overdue: int = 0
-    """Commands of the operator that have used half of their time. No fault begins while there is one."""
+    """The number of operator commands that have used half of their timeout. No new fault starts while this is above
+    0."""
     _busy: Counter[Hashable] = field(default_factory=Counter)
     _rests_until: dict[Hashable, float] = field(default_factory=dict)
 
     @classmethod
     @asynccontextmanager
     async def running(cls, folder: Path, target: str, **options: Unpack[RunOptions]) -> AsyncIterator[Self]:
-        """A new cluster in `folder`."""
+        """Create and run a new cluster in `folder` for the duration of the context."""
         shape = Shape(transport="tcp", chunkds=CHUNKDS, apis=APIS)
         network = Network(folder, shape, options["seed"], chunkds=True, wrap=clock_commands(folder))
         _configure(network)
@@ -137,19 +150,19 @@ class Site:
 
     @property
     def roles(self) -> Network:
-        """The processes and their links."""
+        """The cluster's processes and the network links between them."""
         return self.harness.cluster
 
     @property
     def daemons(self) -> list[str]:
-        """Names of the chunk daemons."""
+        """The names of the chunk daemons."""
         return [node.name for node in self.roles.config.chunkd]
 
     def folder(self, name: str) -> Path:
-        """The folder of a member or chunk daemon."""
+        """Return the folder of the member or chunk daemon with this name."""
         return self.roles.folder / name
 
-    # ---- for clients
+    # ---- the `ClientSite` interface
 
     @property
     def seed(self) -> int:
@@ -168,14 +181,14 @@ class Site:
     def count(self, what: str) -> None:
         self.harness.run.count(what)
 
-    # ---- parts without a fault
+    # ---- tracking which processes and links have a fault
 
     def idle[T: Hashable](self, parts: Sequence[T]) -> list[T]:
-        """Those of the parts (names of processes, links) that have no fault."""
+        """Return the process names or links in `parts` that currently have no fault and are not reserved."""
         return [part for part in parts if not self._busy[part]]
 
     def victims(self) -> list[str]:
-        """The processes that may have a fault now."""
+        """Return the names of the processes into which a new fault may be injected now."""
         config = self.roles.config
         found: list[str] = []
         for kind, out_max in OUT_MAX.items():
@@ -187,7 +200,7 @@ class Site:
 
     @contextmanager
     def fault(self, kind: str, what: str, parts: Sequence[Hashable]) -> Iterator[None]:
-        """Record a fault of these parts, which lasts as long as the context."""
+        """Record a fault of the given processes or links, which lasts until the context exits."""
         found = Fault(kind, what, trio.current_time())
         self.faults.append(found)
         try:
@@ -199,7 +212,7 @@ class Site:
 
     @contextmanager
     def reserved(self, parts: Sequence[Hashable]) -> Iterator[None]:
-        """Let no other fault of these parts begin while the context is open."""
+        """Prevent new faults on the given processes or links until the context exits."""
         self._busy.update(parts)
         try:
             yield
@@ -213,26 +226,28 @@ class Site:
         self.harness.violation(text)
 
     async def watch(self) -> None:
-        """Restart processes that end without a fault until cancelled; each is a violation."""
+        """Restart each process that exits without an injected fault, and record that exit as a violation. Runs until
+        cancelled."""
         while True:
             for name in self.idle(list(self.roles.processes)):
                 code = self.roles.processes[name].poll()
                 if code is not None:
-                    self.violation(f"{name} ended by itself with {code}, see its log")
+                    self.violation(f"{name} exited unexpectedly with code {code}; see its log")
                     with self.fault("restart", name, [name]):
                         await self.harness.restart(name)
             await trio.sleep(WATCH_S)
 
     async def run_command(self, *arguments: str) -> tuple[int, bytes]:
-        """Run `trilith ...`. Returns its exit code and output."""
+        """Run `trilith` with these arguments, and return its exit code and its combined output."""
         line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
         done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False)
         return done.returncode, done.stdout + done.stderr
 
     async def repeat_node_command(self, *arguments: str, within_s: float, done_if: bytes | None = None) -> bool:
-        """Repeat `trilith node ...` until it succeeds, or prints `done_if`. A timeout is a violation.
+        """Retry `trilith node ...` until it succeeds or its output contains `done_if`, and return whether it did.
 
-        Faults that never cease can keep any work from ending, so none begins in the second half of the time.
+        Records a violation on timeout. No new fault starts in the second half of the timeout, because continuous faults
+        could keep any work from finishing.
         """
         output, pause_s = b"", RETRY_S
         async with trio.open_nursery() as nursery:
@@ -245,12 +260,12 @@ class Site:
                     return True
                 await trio.sleep(pause_s)
                 pause_s = min(2 * pause_s, max(RETRY_S, within_s / RETRIES_MIN))
-        self.violation(f"`trilith node {' '.join(arguments)}` failed for {within_s:.0f} s: {output.decode()}")
+        self.violation(f"`trilith node {' '.join(arguments)}` kept failing for {within_s:.0f} s: {output.decode()}")
         return False
 
     async def _suspend_faults(self, after_s: float) -> None:
         await trio.sleep(after_s)
-        self.harness.say("no further faults until a command has succeeded")
+        self.harness.say("suspending new faults until the pending `trilith node` command succeeds")
         self.harness.run.count("suspensions")
         self.overdue += 1
         try:
@@ -259,21 +274,21 @@ class Site:
             self.overdue -= 1
 
     def unrepaired(self) -> list[Replica]:
-        """The replicas that are still corrupt."""
+        """Return the replicas that were corrupted and that their daemons have not detected yet."""
         self.damaged = {damage for damage in self.damaged if damage.is_unnoticed()}
         return [damage.replica for damage in self.damaged]
 
 
 async def poll(condition: Callable[[], bool], seconds: float) -> bool:
-    """Wait until a condition is true, or this many seconds. Returns whether it is."""
+    """Wait up to `seconds` for a condition to become true, and return whether it is true."""
     with trio.move_on_after(seconds):
-        while not condition():  # noqa: ASYNC110 - other processes and files change it
+        while not condition():  # noqa: ASYNC110 - the condition depends on other processes
             await trio.sleep(0.05)
     return condition()
 
 
 def _configure(roles: Roles) -> None:
-    """Set short timings and small parts, and give each API its own ports."""
+    """Configure short timings and a small minimum part size, and give each API process its own ports."""
     config = roles.config
     ports = iter(free_ports(2 * APIS))
     apis = tuple(

@@ -1,5 +1,8 @@
-"""Objects in a bucket whose change feed a client follows throughout. The feed must have each acknowledged write once
-and in order, nothing that was not sent, and must end in the objects that the bucket has."""
+"""A client that writes objects and follows the bucket's change feed throughout the run.
+
+The feed must contain each acknowledged write exactly once and in order, and no write that was not sent. Replaying the
+feed must yield the bucket's final objects.
+"""
 
 import hashlib
 import itertools
@@ -24,7 +27,8 @@ _PAUSE_S = 0.2
 
 
 class WatchedObjects:
-    """The objects of one site. Each write has other bytes, so that its ETag names it."""
+    """Writes objects, reads the bucket's change feed, and verifies the feed. Each write has unique content, so its ETag
+    identifies it."""
 
     def __init__(self, site: ClientSite) -> None:
         self._site = site
@@ -37,44 +41,49 @@ class WatchedObjects:
         self._cursor = "start"
 
     async def switch_on(self) -> None:
-        """Create the bucket with its feed."""
+        """Create the bucket and enable its change feed."""
         for path, body in (("", b""), ("/feed", b'{"feed": true}')):
             response = await self._writing.request("PUT", bucket_path(_BUCKET) + path, body=body)
             assert response.status < 300, response.body
 
     async def run(self) -> None:
-        """Write and watch until cancelled."""
+        """Write objects and read the change feed until cancelled."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write)
             while True:
                 await self._read_page(wait_s=2)
 
     async def check(self) -> None:
-        """Read the rest of the feed, and compare it. Differences are violations."""
+        """Read the rest of the change feed, and compare it with the writes and the bucket's objects. Records a
+        violation on a difference."""
         stored: dict[str, str] = {}
         with trio.move_on_after(RECOVERED_S_MAX) as waited:
             while await self._read_page(wait_s=0) is not False:
                 pass
             for key in map(str, range(KEYS)):
-                while (found := await self._send(self._writing, "HEAD", _path(key))).status not in (200, 404):  # noqa: ASYNC110 - the cluster
+                # Retries until the cluster responds.
+                while (found := await self._send(self._writing, "HEAD", _path(key))).status not in (200, 404):  # noqa: ASYNC110
                     await trio.sleep(_PAUSE_S)
                 stored |= {key: found.headers["etag"].strip('"')} if found.status == 200 else {}
         for connection in (self._writing, *self._watching):
             connection.close_nowait()
         fault = "cannot be read" if waited.cancelled_caught else self._fault(stored)
         if fault is not None:
-            self._site.violation(f"the feed of the bucket {_BUCKET} {fault}")
+            self._site.violation(f"the change feed of the bucket {_BUCKET} {fault}")
 
     def _fault(self, stored: dict[str, str]) -> str | None:
         written = [change.etag for change in self._changes if change.kind == "put"]
         acknowledged = set(self._acknowledged)
         if wrong := [etag for etag, count in Counter(written).items() if count > 1 or etag not in self._sent]:
-            return f"has the write {wrong[0]} twice, or it was never sent"
+            return f"contains a write with the ETag {wrong[0]} that is a duplicate or was never sent"
         if [etag for etag in written if etag in acknowledged] != self._acknowledged:
-            return f"lacks {len(acknowledged - set(written))} acknowledged writes, or has them in another order"
+            return (
+                f"is missing {len(acknowledged - set(written))} acknowledged writes, "
+                "or has the writes in the wrong order"
+            )
         last = {change.key: change for change in self._changes}
         expected = {key: change.etag for key, change in last.items() if change.kind == "put"}
-        return None if expected == stored else f"ends in {expected}, but the bucket has {stored}"
+        return None if expected == stored else f"results in the objects {expected}, but the bucket contains {stored}"
 
     async def _write(self) -> None:
         for number in itertools.count():
@@ -89,7 +98,10 @@ class WatchedObjects:
                 self._acknowledged.append(etag)
 
     async def _read_page(self, wait_s: int) -> bool | None:
-        """Read from any API process. Returns whether the feed has more, or None after a failure."""
+        """Read the next page of the change feed from a random API process.
+
+        Returns whether the feed has more entries, or None if the request failed.
+        """
         path = f"{bucket_path(_BUCKET)}/changes?since={self._cursor}&wait={wait_s}"
         response = await self._send(self._random.choice(self._watching), "GET", path)
         if response.status != 200:
@@ -101,7 +113,7 @@ class WatchedObjects:
         return page.more
 
     async def _send(self, connection: Connection, method: str, path: str, body: bytes = b"") -> Response:
-        """The response; its status is 0 if there was none."""
+        """Send a request and return the response. If the connection fails, the response has status 0."""
         with suppress(ConnectionFailed):
             return await connection.request(method, path, body=body)
         return Response()

@@ -1,7 +1,7 @@
 """Checks that a member starts after a crash with everything that it had acknowledged.
 
-`python -P -m chaos.crash.check CLUSTER_TOML REFERENCE` reads names of folders and checks each, in a process of its own
-because a corrupt database may crash it.
+`python -P -m chaos.crash.check CLUSTER_TOML REFERENCE` reads folder names from stdin and checks each folder. It runs as
+a separate process, because a corrupt database may crash it.
 """
 
 import contextlib
@@ -21,7 +21,7 @@ from metaraft.storage.database import Store
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True):
-    """A log entry of the recorded member, and the set hash of the rows after it."""
+    """A log entry of the recorded member, and the set hash of the database rows after applying that entry."""
 
     index: int
     term: int
@@ -30,8 +30,11 @@ class Step(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """The state of a member after its start: last log entry, last applied entry before it, term and vote; or the error,
-    and the signal that ended the process."""
+    """The state that a member recovered from a crashed folder, or the reason why it failed.
+
+    `last` is the index of the last log entry, and `applied` is the applied index before the log was replayed. `error`
+    describes a failure, and `signal` is the signal that killed the process, if any.
+    """
 
     last: int = 0
     applied: int = 0
@@ -42,21 +45,29 @@ class Found(msgspec.Struct, frozen=True):
 
 
 def find_loss(found: Found, acknowledged: Step, slot: int) -> str:
-    """What is missing although an entry was acknowledged by the member in this slot, which led; or an empty string.
+    """Describe what the recovered member has lost, or return the empty string if it has lost nothing.
 
-    Its term and its vote for itself were durable before it led: without them it could vote again in that term.
+    `acknowledged` is the last entry that the member in `slot` acknowledged as the leader. The member's term and its
+    vote for itself were durable before it became the leader. Without them, it could vote a second time in that term.
     """
     if found.last < acknowledged.index:
-        return f"entry {acknowledged.index} was acknowledged but is missing"
+        return f"log entry {acknowledged.index} was acknowledged but is missing"
     if found.term < acknowledged.term:
-        return f"the term is {found.term}, but entry {acknowledged.index} of term {acknowledged.term} was acknowledged"
+        return (
+            f"the recovered term is {found.term}, but log entry {acknowledged.index} of term {acknowledged.term} was "
+            "acknowledged"
+        )
     if found.term == acknowledged.term and found.voted_for != slot:
-        return f"the vote of term {found.term} is for {found.voted_for}, but slot {slot} led in it"
+        return (
+            f"the recovered vote of term {found.term} is for member {found.voted_for}, "
+            f"but member {slot} was the leader in that term"
+        )
     return ""
 
 
 def check(folder: Path, config: Config, steps: dict[int, Step]) -> Found:
-    """Start a member on a folder, as far as it can without others. This changes the folder."""
+    """Recover a single member from `folder`, and compare its log and rows with the reference `steps`. Modifies the
+    folder."""
     node = config.member[0]
     with contextlib.ExitStack() as stack:
         journal = Journal.open(
@@ -71,25 +82,30 @@ def check(folder: Path, config: Config, steps: dict[int, Step]) -> Found:
         stack.callback(store.close)
         scrubbed = store.verify_rows()
         if scrubbed.set_hash != steps[scrubbed.applied].set_hash:
-            return Found(error=f"wrong rows at index {scrubbed.applied}")
+            return Found(error=f"the database rows at log index {scrubbed.applied} differ from the recorded run")
         last, before = journal.last_index, store.applied
         term, voted_for = journal.term, journal.voted_for
         for entry in journal.entries(journal.first_index, last + 1, 1 << 40):
             step = steps.get(entry.index)
             if step is None or (step.term, step.data) != (entry.term, entry.data):
-                return Found(error=f"wrong entry {entry.index}")
+                return Found(error=f"log entry {entry.index} differs from the recorded run")
         committed = _committed(journal, store.applied, config)
         if committed > store.applied:
             store.apply(journal.entries(store.applied + 1, committed + 1, 1 << 40))
         if store.applied <= last:
-            return Found(error=f"the member leads but has committed only {store.applied} of {last}")
+            return Found(
+                error=f"the member is the leader, but has committed its log only up to index {store.applied} of {last}"
+            )
         if store.facts().set_hash != steps[last].set_hash:
-            return Found(error=f"wrong rows after applying the log up to index {last}")
+            return Found(
+                error=f"the database rows differ from the recorded run after applying the log up to index {last}"
+            )
         return Found(last=last, applied=before, term=term, voted_for=voted_for)
 
 
 def _committed(journal: Journal, applied: int, config: Config) -> int:
-    """The commit index after the member, alone in its cluster, was elected and committed its first own entry."""
+    """Run Raft until the single member is elected and has committed its first new entry, and return the commit
+    index."""
     now = 0.0
     member = config.member[0]
     core = Core(
@@ -115,7 +131,7 @@ def _committed(journal: Journal, applied: int, config: Config) -> int:
 
 
 def main() -> None:
-    """Run from the command line: one folder per line in, one `Found` per line out."""
+    """Read one folder name per line from stdin, check it, and print the result as one line of JSON (a `Found`)."""
     config = load(Path(sys.argv[1]))
     listed = msgspec.msgpack.decode(Path(sys.argv[2]).read_bytes(), type=list[Step])
     steps = {step.index: step for step in listed}

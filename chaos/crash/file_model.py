@@ -1,9 +1,9 @@
-"""A model of files and names, and of the states that a crash could leave. Pure.
+"""A model of file contents and directory entries, and of the states that a crash could leave. Does no I/O.
 
-It assumes no more than POSIX and every file system guarantee:
-* The bytes and size of a file are durable if they were written before its last fsync or fdatasync began; names, if they
-  were changed before the folder's last fsync began. Later changes may be lost, each independently of the others.
-* A write is one change for each 4 KiB page it touches; a page can be torn at a sector of 512 bytes.
+The model assumes only what POSIX and all file systems guarantee:
+* A file's bytes and size are durable if they were written before its last fsync or fdatasync began. A name is durable
+  if it was changed before the folder's last fsync began. Each later change may be lost, independently of the others.
+* A write is one change for each 4 KiB page that it touches. A page can be torn at a 512-byte sector boundary.
 * A killed process loses nothing, because the page cache belongs to the kernel.
 
 Source: 'All File Systems Are Not Created Equal' (OSDI 2014).
@@ -20,7 +20,7 @@ SECTOR_BYTES = 512
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Bytes written at an offset."""
+    """A change that writes bytes at an offset of a file."""
 
     offset: int
     data: bytes
@@ -28,7 +28,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    """A file truncated to this size, or (`least`) extended to at least this size with zeros."""
+    """A change that sets a file's size. With `least`, the file is only extended with zeros and never truncated."""
 
     size: int
     least: bool = False
@@ -39,7 +39,7 @@ type Change = Write | Size
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A name given to a file (by number), or removed (None)."""
+    """A change that links `path` to the file with the number `file`, or removes `path` if `file` is None."""
 
     path: PurePath
     file: int | None
@@ -47,7 +47,7 @@ class Link:
 
 @dataclass(frozen=True, slots=True)
 class Rename:
-    """A file renamed, possibly over another one."""
+    """A change that renames a file, possibly replacing another file."""
 
     path: PurePath
     new: PurePath
@@ -67,19 +67,23 @@ class _File:
     durable: bytearray = field(default_factory=bytearray)
     cached: bytearray = field(default_factory=bytearray)
     pending: list[_Pending[Change]] = field(default_factory=list)
-    version: int = 0  # of the durable content
+    version: int = 0  # incremented whenever the durable content changes
 
 
 @dataclass(frozen=True)
 class Choice:
-    """The state after a crash: numbers of the changes that were not lost, and the torn one with its remaining bytes."""
+    """The outcome of a crash: which unsynced changes survive.
+
+    `kept` has the numbers of the surviving changes. `torn` is the number of a partly written change, and how many of
+    its bytes survive.
+    """
 
     kept: frozenset[int]
     torn: tuple[int, int] | None = None
 
 
 class Files:
-    """All files below a folder, and the calls that change them."""
+    """A model of all files below a folder, which tracks their durable state and their unsynced changes."""
 
     def __init__(self, contents: dict[PurePath, bytes]) -> None:
         self._files: list[_File] = []
@@ -95,17 +99,17 @@ class Files:
 
     @property
     def now(self) -> int:
-        """The current moment, to be passed to `sync` when a sync begins."""
+        """The number of the latest change. Read it when a sync begins, and pass it to `sync` when the sync returns."""
         return self._number
 
     def __contains__(self, path: PurePath) -> bool:
         return path in self._names
 
     def content(self, path: PurePath) -> bytes:
-        """A file's content in the page cache."""
+        """Return a file's content as the page cache has it, including unsynced changes."""
         return bytes(self._files[self._names[path]].cached)
 
-    # ---- calls
+    # ---- system calls
 
     def create(self, path: PurePath) -> None:
         """Create an empty file under a new name."""
@@ -113,7 +117,7 @@ class Files:
         self._name(Link(path, file))
 
     def write(self, path: PurePath, offset: int, data: bytes) -> None:
-        """Write bytes, page by page."""
+        """Model a write, as one change for each page that it touches."""
         end = offset + len(data)
         while offset < end:
             stop = min(end, (offset // PAGE_BYTES + 1) * PAGE_BYTES)
@@ -121,19 +125,19 @@ class Files:
             data, offset = data[stop - offset :], stop
 
     def resize(self, path: PurePath, size: int, *, least: bool = False) -> None:
-        """ftruncate, or (`least`) fallocate."""
+        """Model ftruncate(2), or fallocate(2) if `least` is true."""
         self._change(path, Size(size, least))
 
     def rename(self, path: PurePath, new: PurePath) -> None:
-        """rename(2)."""
+        """Model rename(2)."""
         self._name(Rename(path, new))
 
     def unlink(self, path: PurePath) -> None:
-        """unlink(2)."""
+        """Model unlink(2)."""
         self._name(Link(path, None))
 
     def sync(self, path: PurePath, since: int) -> None:
-        """An fsync of a file or folder that began at `since` has returned."""
+        """Model a completed fsync of a file or folder, which makes its changes up to the number `since` durable."""
         if path in self._names:
             file = self._files[self._names[path]]
             if file.pending and file.pending[0].number <= since:
@@ -167,7 +171,11 @@ class Files:
     # ---- crashes
 
     def choices(self, random: Random, subsets: int) -> Iterator[Choice]:
-        """All pending changes kept, none, each one lost, and random subsets, half of them with a torn write."""
+        """Yield crash outcomes for the current unsynced changes.
+
+        The outcomes keep all changes, none, all but each single change, and `subsets` random subsets. Half of the
+        random subsets include a torn write.
+        """
         changes = self._pending()
         everything = frozenset(changes)
         yield Choice(everything)
@@ -190,12 +198,16 @@ class Files:
             yield Choice(kept, torn)
 
     def identity(self, choice: Choice) -> object:
-        """Equal for equal states at any time: versions of the durable content, and the choice."""
+        """Return a hashable key for the file state after a crash with this outcome.
+
+        The key consists of the versions of the durable content and the outcome, so it can be compared across different
+        points of the recording.
+        """
         files = tuple((number, file.version) for number, file in enumerate(self._files) if file.version)
         return self._names_version, files, choice
 
     def after(self, choice: Choice) -> dict[PurePath, bytes]:
-        """The files after such a crash."""
+        """Return the content of every file after a crash with this outcome."""
         names = dict(self._durable_names)
         for pending in self._pending_names:
             if pending.number in choice.kept:

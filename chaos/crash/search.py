@@ -1,9 +1,11 @@
-"""Checks crash states of a recorded run: each opens without error and has everything that was acknowledged.
+"""Checks the crash states of a recorded run. A member must open each state without error, and still have everything
+that it acknowledged.
 
-A member runs some hundred operations under strace. After each call that changed a file, the search creates states that
-a crash could leave there (`chaos.crash.file_model`) and starts a member on each (`chaos.crash.check`). It tries all
-unsynced data, none, each change missing, and some random subsets, because there are far too many to try all. Equal
-states are checked once. Everything acknowledged before a call must be in every state after it.
+A member runs a few hundred operations under strace. After each system call that changed a file, the search creates the
+states that a crash could leave at that point (`chaos.crash.file_model`), and starts a member on each state
+(`chaos.crash.check`). There are far too many states to try them all, so the search tries all unsynced data, none of it,
+each single change missing, and some random subsets. Equal states are checked once. Everything that was acknowledged
+before a call must be in every crash state after that call.
 """
 
 import contextlib
@@ -39,7 +41,8 @@ LIMITS = Limits(
     free_percent_min=0.0,
     journal_segment_bytes=64 * KIB,
 )
-"""Small segments, so that the run has several and deletes old ones."""
+"""The limits of the recorded member. Its journal segments are small, so that the run creates several segments and
+deletes old ones."""
 
 _MEMBER = "meta-1"
 _LOCKS = frozenset({"lock", "lock.mdb"})
@@ -51,8 +54,13 @@ _decode_found = msgspec.json.Decoder(Found).decode
 
 
 class Report(msgspec.Struct, kw_only=True):
-    """What was checked. `calls`: calls that changed or synced a file; `prefixes`: calls after which crashes were tried;
-    `states`: crashes; `distinct`: different ones; `behind`: states whose database was behind the journal."""
+    """The statistics and violations of a crash-state search.
+
+    * `calls` counts the system calls that changed or synced a file.
+    * `prefixes` is the number of calls after which crashes were simulated.
+    * `states` is the number of checked crash states, and `distinct` is the number of different states among them.
+    * `behind` is the number of states whose database was behind the journal.
+    """
 
     operations: int = 0
     calls: dict[str, int] = {}
@@ -64,25 +72,28 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 class Recording:
-    """A recorded run of a member, in an empty folder."""
+    """An strace recording of a member that runs a workload. It is created in `folder`, which must be empty."""
 
     def __init__(self, folder: Path, operations: int) -> None:
         self._folder = folder
         self.operations = operations
         self.config: Config
         self.before = folder / "before"
-        """Copy of the member's folder before its start."""
+        """A copy of the member's folder from before the member started."""
         self.record = folder / "strace"
         self.marks = folder / "marks"
         self.file = folder / FILE_NAME
 
     @property
     def root(self) -> Path:
-        """The member's folder."""
+        """The data folder of the recorded member."""
         return self._folder / _MEMBER
 
     def make(self) -> None:
-        """Record a run. Raises subprocess.CalledProcessError, or RuntimeError without strace."""
+        """Run the workload under strace to create the recording.
+
+        Raises RuntimeError if strace is not installed, and subprocess.CalledProcessError if the workload fails.
+        """
         strace = shutil.which("strace")
         if strace is None:
             raise RuntimeError("strace is needed: apt-get install strace")
@@ -96,20 +107,21 @@ class Recording:
         prepare(self.config, self.config.member[0])
         shutil.copytree(self.root, self.before)
         tracing = [strace, "-f", "-y", "-xx", "-s", str(trace.STRING_BYTES_MAX), f"--trace={trace.CALLS}"]
-        tracing.append("--seccomp-bpf")  # other calls then do not stop the process
+        tracing.append("--seccomp-bpf")  # makes strace stop the process only for the traced calls
         client = [sys.executable, "-P", "-m", "chaos.crash.workload"]
         arguments = [str(self.file), str(self.operations), str(self.marks)]
-        subprocess.run([*tracing, "-o", str(self.record), *client, *arguments], check=True)  # noqa: S603 - strace and our own module
+        # Strace and our own module.
+        subprocess.run([*tracing, "-o", str(self.record), *client, *arguments], check=True)  # noqa: S603
 
     def files(self, kind: type[Files] = Files) -> Files:
-        """The member's files before its start, all of them synced."""
+        """Return a model of the member's files as they were before it started, with all data synced."""
         found = (path for path in self.before.rglob("*") if path.is_file() and path.name not in _LOCKS)
         return kind({self.root / path.relative_to(self.before): path.read_bytes() for path in found})
 
 
 @dataclass
 class Replay:
-    """Applies recorded calls to a model of the files."""
+    """Replays the system calls of a recording on a model of the files."""
 
     recording: Recording
     files: Files
@@ -121,7 +133,8 @@ class Replay:
     _syncs: dict[int, int] = field(default_factory=dict)
 
     def run(self) -> Iterator[Acknowledged | None]:
-        """Apply all calls. Yields None after each that changed something, and each acknowledgement."""
+        """Replay all calls. Yield None after each call that changed or synced a file, and yield each
+        acknowledgement."""
         for call in trace.calls(self.recording.record):
             path = trace.path_of(call.argument)
             if path == self.recording.marks and not call.ended:
@@ -162,7 +175,7 @@ class Replay:
             case "fsync" | "fdatasync":
                 files.sync(path, self._syncs.pop(call.thread))
             case _:
-                raise ValueError(f"{call.name} is not modelled: {argument[:200]}")
+                raise ValueError(f"the file model does not support the system call {call.name}: {argument[:200]}")
         return True
 
     def _write(self, fd: int, path: PurePath, offset: int, data: bytes) -> None:
@@ -190,7 +203,8 @@ class Replay:
                     files.resize(path, 0)
                     return True
                 return False
-            case "symlink", [path, link] if not self._is_recorded(link):  # `metaraft.rows.lock_table`
+            # A symlink that `metaraft.rows.lock_table` creates outside the folder.
+            case "symlink", [path, link] if not self._is_recorded(link):
                 self._links[link] = path
                 return False
             case "rename", [path, new]:
@@ -199,18 +213,22 @@ class Replay:
                 self.on_unlink(files.content(path))
                 files.unlink(path)
             case _:
-                raise ValueError(f"{call.name} is not modelled: {paths}")
+                raise ValueError(f"the file model does not support the system call {call.name}: {paths}")
         return True
 
 
 def reference(recording: Recording, folder: Path) -> tuple[list[Step], dict[int, Step]]:
-    """The complete log with the set hash after each entry, and the entry of each operation."""
+    """Reconstruct the member's complete log from a recording, to compare crash states with.
+
+    Returns all log entries with the set hash after each, and a mapping from each operation to its entry. `folder` is
+    used for a scratch database.
+    """
     entries: dict[int, tuple[int, bytes]] = {}
 
     def read(content: bytes) -> None:
         header = decode_header(content[:HEADER_BYTES])
         if not isinstance(header, Header):
-            return  # an incomplete segment
+            return  # skips a journal segment without a complete header
         records = header.codec.walk(lambda length, at: content[at : at + length], HEADER_BYTES, len(content))
         for record in records:
             if record.kind == RecordKind.ENTRY:
@@ -237,16 +255,17 @@ def reference(recording: Recording, folder: Path) -> tuple[list[Step], dict[int,
 
 
 class Checker:
-    """A process that starts members on folders. It is replaced if it crashes."""
+    """Runs `chaos.crash.check` in a subprocess, which is restarted if it crashes."""
 
     def __init__(self, config_file: Path, steps_file: Path) -> None:
         self._command = [sys.executable, "-P", "-m", "chaos.crash.check", str(config_file), str(steps_file)]
         self._process: subprocess.Popen[str] | None = None
 
     def check(self, folder: Path) -> Found:
-        """Start a member on a folder, and return what it found."""
+        """Start a member on a folder in the subprocess, and return the state that it recovered."""
         if self._process is None:
-            self._process = subprocess.Popen(self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)  # noqa: S603 - our own module
+            # Our own module.
+            self._process = subprocess.Popen(self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)  # noqa: S603
         process = self._process
         assert process.stdin is not None
         assert process.stdout is not None
@@ -257,16 +276,18 @@ class Checker:
             return _decode_found(line)
         self._process = None
         process.communicate()
-        return Found(error=f"the process ended with {process.returncode}", signal=max(0, -process.returncode))
+        return Found(
+            error=f"the checking process exited with code {process.returncode}", signal=max(0, -process.returncode)
+        )
 
     def close(self) -> None:
-        """Stop the process."""
+        """Stop the checking subprocess."""
         if self._process is not None:
             self._process.communicate()
 
 
 class Search:
-    """The crashes of a recording. The same seed produces the same crashes each time."""
+    """Enumerates and checks the crash states of a recording. The same seed always produces the same states."""
 
     def __init__(self, recording: Recording, kind: type[Files], *, subsets: int, seed: int) -> None:
         self._recording = recording
@@ -276,13 +297,14 @@ class Search:
         self._known: dict[object, Found] = {}
 
     def count(self) -> int:
-        """Number of crashes."""
+        """Return the total number of crash states."""
         return sum(1 for _ in self._crashes(Report()))
 
     def run(
         self, entry_of: dict[int, Step], checker: Checker, folder: Path, stride: int, say: Callable[[str], None]
     ) -> Report:
-        """Check every `stride`-th crash in `folder`. `entry_of` has the entry of each operation."""
+        """Check every `stride`-th crash state, using `folder` for its files. `entry_of` maps each operation to its log
+        entry."""
         slot = self._recording.config.member[0].slot
         report = Report(operations=len(entry_of))
         for number, (acknowledged, files, choice) in enumerate(self._crashes(report)):
@@ -295,7 +317,7 @@ class Search:
             if last is not None and not found.error:
                 wrong = find_loss(found, last, slot)
             if wrong:
-                report.violations.append(f"crash {number}, after change {report.prefixes}: {wrong}")
+                report.violations.append(f"crash state {number}, after file change {report.prefixes}: {wrong}")
                 say(report.violations[-1])
         return report
 
@@ -314,7 +336,8 @@ class Search:
     def _check(
         self, files: Files, choice: Choice, checker: Checker, folder: Path, report: Report
     ) -> tuple[Found, bool]:
-        """Check a state unless an equal one was checked before. Returns the result, and whether it was known."""
+        """Check a crash state unless an equal state was checked before. Return the result, and whether it came from the
+        cache."""
         identity = files.identity(choice)
         if identity in self._known:
             return self._known[identity], True
@@ -326,7 +349,8 @@ class Search:
 
 
 def write_files(folder: Path, root: Path, contents: dict[PurePath, bytes]) -> None:
-    """Replace the content of a folder by a member's files."""
+    """Replace the content of `folder` with a member's files. The paths in `contents` are below the member's original
+    folder `root`."""
     shutil.rmtree(folder, ignore_errors=True)
     (folder / "journal").mkdir(parents=True)
     (folder / "store").mkdir()
@@ -343,8 +367,11 @@ def search(
     say: Callable[[str], None],
     kind: type[Files] = Files,
 ) -> Report:
-    """Check all crashes of a recording, or about `states_max` spread over the run, with this model of the files."""
-    memory = Path("/dev/shm")  # noqa: S108 - fsync is free there, and a temporary folder needs no durability
+    """Check all crash states of a recording, or about `states_max` states spread over the run.
+
+    `kind` is the class that models the file system.
+    """
+    memory = Path("/dev/shm")  # noqa: S108 - fsync costs nothing in memory, and these files need no durability
     with tempfile.TemporaryDirectory(prefix="trilith-crash-", dir=memory if memory.is_dir() else None) as name:
         work = Path(name)
         steps, entry_of = reference(recording, work / "reference")
@@ -353,7 +380,7 @@ def search(
         (work / "steps").write_bytes(msgspec.msgpack.encode(steps))
         crashes = Search(recording, kind, subsets=subsets, seed=seed)
         total = crashes.count()
-        say(f"{len(entry_of)} operations in {len(steps) - 1} entries; {total} crashes")
+        say(f"recorded {len(entry_of)} operations in {len(steps) - 1} log entries; there are {total} crash states")
         stride = 1 if states_max is None else max(1, total // states_max)
         with contextlib.closing(Checker(recording.file, work / "steps")) as checker:
             return crashes.run(entry_of, checker, work / "state", stride, say)

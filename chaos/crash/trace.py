@@ -1,8 +1,10 @@
-"""A recording of one member: all system calls that change files, from strace, and all acknowledgements.
+"""Parses the strace recording of one member, which contains all system calls that change files and all
+acknowledgements.
 
-The member (`python -m metaraft`) is alone in its cluster. Its client runs under the same strace and writes a line to a
-file of marks after each acknowledgement. So the recording has both in the order of the kernel's stops: an
-acknowledgement recorded before a call had left the member before that call.
+The member (`python -m metaraft`) is the only member of its cluster. Its client runs under the same strace, and writes a
+line to a marker file after each acknowledgement. The recording therefore has calls and acknowledgements in the order in
+which the kernel stopped the processes: if an acknowledgement is recorded before a call, the member sent it before that
+call.
 """
 
 import re
@@ -14,14 +16,18 @@ CALLS = (
     "openat,lseek,write,writev,pwrite64,pwritev,pwritev2,ftruncate,fallocate,fdatasync,fsync,msync,sync_file_range,"
     "rename,renameat,renameat2,unlink,unlinkat,link,linkat,symlink,symlinkat,truncate,copy_file_range,sendfile"
 )
-"""All calls that change a file or a position in it. The database only maps its file for reading."""
+"""The system calls to trace: all calls that change a file or a file position. Memory maps can be ignored, because the
+database maps its file read-only."""
 
 STRING_BYTES_MAX = 1 << 24
 
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """The begin (`ended` False) or end of a system call. `argument`: the text in parentheses, strings in hex."""
+    """The start or the end (if `ended`) of a system call.
+
+    `argument` is the text between the parentheses in strace's output, with strings in hex.
+    """
 
     thread: int
     name: str
@@ -32,7 +38,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class Acknowledged:
-    """The client got the acknowledgement of this operation."""
+    """The event that the client received the acknowledgement of an operation."""
 
     operation: int
 
@@ -44,13 +50,14 @@ _RESUMED = re.compile(r"^<\.\.\. (\w+) resumed>(.*)\) += (-?\d+)", re.DOTALL)
 
 
 def calls(record: Path) -> Iterator[Call]:
-    """The calls in a recording (`strace -f -y -xx`), each with its begin and end."""
+    """Parse the output of `strace -f -y -xx`, and yield one event for the start and one for the end of each system
+    call."""
     begun: dict[int, tuple[str, str]] = {}
     with record.open() as lines:
         for line in lines:
             found = _LINE.match(line.rstrip("\n"))
             if found is None:
-                raise ValueError(f"{record}: {line[:200]!r} is not a line of strace")
+                raise ValueError(f"{record}: {line[:200]!r} is not a line of strace output")
             thread, rest = int(found[1]), found[2]
             if complete := _WHOLE.match(rest):
                 yield Call(thread, complete[1], complete[2], 0, ended=False)
@@ -64,21 +71,21 @@ def calls(record: Path) -> Iterator[Call]:
 
 
 def strings(argument: str) -> list[bytes]:
-    """The complete strings in an argument."""
+    """Return the decoded strings in a system call's arguments. Raises ValueError if strace truncated a string."""
     found = re.findall(r'"((?:\\x[0-9a-f]{2})*)"(\.\.\.)?', argument)
     if any(more for _, more in found):
-        raise ValueError("the recording has a truncated string; record it with a larger -s")
+        raise ValueError("the recording contains a truncated string; run strace with a larger value for -s")
     return [_unhex(text) for text, _ in found]
 
 
 def path_of(argument: str) -> PurePath | None:
-    """The path of the descriptor at the start of an argument."""
+    """Return the path of the file descriptor that is a system call's first argument, or None if there is none."""
     found = re.match(r"-?\w+<((?:\\x[0-9a-f]{2}|[^>\\])*)>", argument)
     return PurePath(_text(found[1])) if found else None
 
 
 def numbers(argument: str) -> list[int]:
-    """The plain numbers in an argument; the first is the descriptor's."""
+    """Return the integers among a system call's arguments. The first integer is the file descriptor."""
     flat = re.sub(r'"[^"]*"|<[^>]*>|\[.*\]|\{.*\}', "", argument)
     return [int(part) for part in (piece.strip() for piece in flat.split(",")) if re.fullmatch(r"-?\d+", part)]
 

@@ -1,7 +1,8 @@
-"""`python -P -m chaos.crash.workload CLUSTER_TOML OPERATIONS MARKS`: starts one member and sends it the operations.
+"""The workload of a crash recording: starts one member and sends it operations.
 
-A few clients send them at once, and write each number to the file of marks after its acknowledgement: strace records
-that write. At the end the member is killed.
+Run it as `python -P -m chaos.crash.workload CLUSTER_TOML OPERATIONS MARKS`. A few clients send the operations
+concurrently. After each acknowledgement, a client writes the operation's number to the file MARKS, and strace records
+that write. At the end, the member is killed.
 """
 
 import contextlib
@@ -32,17 +33,20 @@ DEADLINE_S = 60.0
 
 
 def key_of(operation: int) -> bytes:
-    """The idempotency key of an operation, which identifies it in the log."""
+    """Return the idempotency key for an operation number. The key identifies the operation in the log."""
     return operation.to_bytes(16, "big")
 
 
 def operation_of(key: bytes) -> int:
-    """The operation with this idempotency key."""
+    """Return the operation number that an idempotency key encodes."""
     return int.from_bytes(key, "big")
 
 
 def command_of(operation: int, bucket_id: int) -> AnyCommand:
-    """The command of an operation: mostly puts of various sizes to a few keys, also deletes and settings."""
+    """Return the metadata command for an operation number.
+
+    Most commands are PUTs of various sizes to a few keys. The others are deletes and bucket settings.
+    """
     rng = random.Random(operation)
     key = f"k{rng.randrange(24)}"
     match rng.randrange(8):
@@ -56,13 +60,16 @@ def command_of(operation: int, bucket_id: int) -> AnyCommand:
 
 
 async def run(config: Config, operations: int, marks: int) -> None:
-    """Send all operations; the first creates the bucket. After three quarters the log must be truncated."""
+    """Send all operations, starting with the creation of the bucket.
+
+    After three quarters of the operations, waits until the member has truncated its log.
+    """
     client = MetaClient(config, NodeIdentity(config.cluster_id, "api-1"))
     pause_after = operations * 3 // 4
 
     async def write(bucket_id: int, remaining: Iterator[int]) -> None:
         for operation in remaining:
-            with contextlib.suppress(Refused):  # a refusal is in the log as well
+            with contextlib.suppress(Refused):  # a refused command is also recorded in the log
                 await client.commit(command_of(operation, bucket_id), key=key_of(operation), deadline=deadline())
             os.write(marks, b"%d\n" % operation)
 
@@ -80,7 +87,7 @@ async def run(config: Config, operations: int, marks: int) -> None:
 
 
 async def wait_truncated(client: MetaClient, limits: Limits) -> None:
-    """Wait until the log has at most two segments, because a longer one can be truncated. Raises trio.TooSlowError."""
+    """Wait until the member has truncated its log to at most two segments. Raises trio.TooSlowError on timeout."""
     with trio.fail_after(DEADLINE_S):
         while True:
             [member] = await client.status()
@@ -90,18 +97,19 @@ async def wait_truncated(client: MetaClient, limits: Limits) -> None:
 
 
 def deadline() -> float:
-    """The deadline of a request that is sent now."""
+    """Return the deadline for a request that is sent now."""
     return trio.current_time() + DEADLINE_S
 
 
 def main() -> None:
-    """Run from the command line."""
+    """Start the member, run the workload with the command line's arguments, and kill the member."""
     config_file, operations, marks = sys.argv[1:]
     descriptor = os.open(marks, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     config = load(Path(config_file))
     quiet()
     command = role_command("metaraft", Path(config_file), config.member[0].name)
-    with subprocess.Popen(command, stderr=subprocess.DEVNULL, preexec_fn=end_with_parent()) as member:  # noqa: PLW1509, S603 - one prctl; our own module
+    # preexec_fn only calls prctl, and the command is trusted.
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL, preexec_fn=end_with_parent()) as member:  # noqa: PLW1509, S603
         try:
             trio.run(run, config, int(operations), descriptor)
         finally:

@@ -1,1 +1,1 @@
-"""Faults on real processes."""
+"""Injects faults into the real processes of a cluster, one kind of fault at a time."""

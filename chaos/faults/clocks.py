@@ -1,8 +1,11 @@
-"""Wrong clocks under load: members' wall clocks jump by an hour or 15 minutes, back and forth, or are wrong at a start.
+"""Injects wrong clocks under load. Members' wall clocks jump by an hour or by 15 minutes, jump back and forth, or are
+wrong when a member starts.
 
-Only timestamps may change. So there is no election and no silence; state time never runs backwards, and never advances
-by more than twice the elapsed time; and a later write never has an earlier timestamp, unless the leader's clock was far
-ahead and is corrected (`metaraft.protocol.clock.Clock.date_ms`).
+A wrong clock may affect only timestamps. The run checks the following:
+* There is no election, and writes do not stop.
+* State time (the metadata's clock) never runs backwards, and never advances by more than twice the elapsed time.
+* A later write never has an earlier timestamp, unless the leader's clock was far ahead and has been corrected
+  (`metaraft.protocol.clock.Clock.date_ms`).
 """
 
 from collections.abc import Sequence
@@ -26,32 +29,45 @@ from metaraft.protocol.messages import MemberStatus
 TARGETS = ("one", "all", "strobe", "restart")
 
 STROBE_S = 0.1
-POLL_S = 0.05  # between two checks of state time
-SEEN_MS_MIN = 800_000  # a skew that only a clock that jumped explains
+POLL_S = 0.05  # interval between two checks of the leader's state time
+SEEN_MS_MIN = 800_000  # a clock skew this large can only come from an injected jump
 
 SLACK_MS = 1500
-"""Allowed error of state time between the statuses of two leaders: the new one continues from what the old one sent
-last, which is up to a second old, and responses take time."""
+"""The allowed error of state time (the metadata's clock) across a leader change.
+
+The new leader continues from the last time that the old leader sent, which is up to a second old, and status responses
+take time too.
+"""
 
 
 async def run(folder: Path, target: str, extent: Extent, *, seconds: float, **options: Unpack[RunOptions]) -> Run:
-    """Set clocks of members of a new cluster in `folder` wrong, for `seconds` each.
+    """Shift the wall clocks of members in a new cluster in `folder`, for `seconds` per fault.
 
-    `one` member's clock jumps and jumps back; `all` jump together; one or all `strobe` every 100 ms; one or all
-    members `restart` at once with a clock that stays wrong.
+    The targets are:
+    * `one`: one member's clock jumps, and jumps back.
+    * `all`: all clocks jump together.
+    * `strobe`: the clock of one member or of all members jumps every 100 ms.
+    * `restart`: one member or all members restart with a clock that stays wrong.
     """
     roles, began = Roles(folder, wrap=clock_commands(folder)), datetime.now(UTC)
     async with running(roles, "clock", target, **options) as harness, trio.open_nursery() as nursery:
         nursery.start_soon(_check_state_time, harness)
         found = await run_rounds(harness, extent, partial(_inject, harness, seconds))
         objects = await list_objects(roles.access(), harness.load.bucket)
-        found.violations += ["the objects cannot be listed"] if objects is None else wrong_order(objects, began)
+        found.violations += (
+            ["the bucket's objects could not be listed after the clock faults"]
+            if objects is None
+            else wrong_order(objects, began)
+        )
         nursery.cancel_scope.cancel()
     return found
 
 
 async def _inject(harness: Harness[Roles], seconds: float, number: int) -> float:
-    """One jump, and one back; or one restart."""
+    """Inject one clock fault, wait for recovery, and return the time at which the fault began.
+
+    The fault is a jump and a jump back, a series of such jumps, or a restart with a wrong clock.
+    """
     leader, target = await harness.rest(0.3, 1.0), harness.run.target
     jump_s, everyone = JUMPS_S[number % len(JUMPS_S)], list(harness.members.names.values())
     names = everyone if target == "all" or number % 4 == 3 else [everyone[number % len(everyone)]]
@@ -79,16 +95,18 @@ async def _inject(harness: Harness[Roles], seconds: float, number: int) -> float
     if target != "restart":
         harness.run.sample("terms", await harness.terms_since(leader))
     harness.run.sample("served_share", harness.load.progress.served(began, ended))
-    harness.say(f"{number + 1}: {target}, {jump_s:+g} s on {', '.join(names)}")
+    harness.say(f"{number + 1}: clock fault `{target}`, shifted by {jump_s:+g} s on {', '.join(names)}")
     return began
 
 
 type _Poll = tuple[float, float, MemberStatus]
-"""A request's start, its response, and the leader's status: the two times bound the true time of the status."""
+"""One poll of the leader: the time of the request, the time of the response, and the leader's status. The status was
+taken between those two times."""
 
 
 async def _check_state_time(harness: Harness[Roles]) -> None:
-    """Check the leader's state time until cancelled: it never runs backwards, nor faster than twice the true time."""
+    """Check until cancelled that the leader's state time never runs backwards, and never runs faster than twice the
+    real time."""
     before: _Poll | None = None
     while True:
         sent = trio.current_time()
@@ -106,21 +124,26 @@ def _compare_state_time(harness: Harness[Roles], before: _Poll, now: _Poll) -> N
     advanced_ms = now[2].state_time_ms - before[2].state_time_ms
     slack_ms = 1 if now[2].term == before[2].term else SLACK_MS
     if advanced_ms < -slack_ms:
-        harness.violation(f"state time ran back by {-advanced_ms} ms in {passed_ms:.0f} ms: {now[2]}")
-    # after a restart of all members the first leader uses its own clock
+        harness.violation(
+            f"the metadata's clock (state time) ran backwards by {-advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"
+        )
+    # A jump ahead is allowed after a restart of all members, because the first leader then starts from its own clock.
     if advanced_ms > 2 * passed_ms + slack_ms and harness.run.target != "restart":
-        harness.violation(f"state time jumped ahead by {advanced_ms} ms in {passed_ms:.0f} ms: {now[2]}")
+        harness.violation(
+            f"the metadata's clock (state time) jumped ahead by {advanced_ms} ms within {passed_ms:.0f} ms: {now[2]}"
+        )
 
 
 def wrong_order(objects: Sequence[ObjectEntry], began: datetime) -> list[str]:
-    """Describe each object that has an earlier timestamp than the object written before it.
+    """Return a violation message for each object that has an earlier timestamp than the object written before it.
 
-    One kind of step back is allowed: from the date of a clock that was far ahead, to a date after the run `began`.
+    One kind of backward step is allowed: from the timestamp of a clock that was far ahead to a timestamp after `began`,
+    the start of the run.
     """
     ordered = sorted(objects, key=attrgetter("revision"))
     dated = [(datetime.fromisoformat(each.created), each) for each in ordered]
     return [
-        f"{later} is older than {earlier}"
+        f"{later} has an earlier timestamp than {earlier}, although it was written later"
         for (before, earlier), (after, later) in pairwise(dated)
         if after < before and not began <= after <= before - timedelta(milliseconds=SEEN_MS_MIN)
     ]

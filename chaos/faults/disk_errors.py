@@ -1,11 +1,12 @@
-"""One disk call of one member fails under load, the Nth of its kind, by strace's fault injection.
+"""Makes the Nth disk-related system call of one member fail under load, using strace's fault injection.
 
-The member must exit with the exit code for disk errors, and is not restarted automatically: after a failed fsync the
-state of the disk is unknown. The others continue, and after an operator's restart nothing acknowledged is missing.
+The member must exit with the exit code for disk errors. It is not restarted automatically, because the state of the
+disk is unknown after a failed fsync. The other members keep serving, and after a manual restart no acknowledged write
+may be missing.
 
-A follower is started under strace, so that calls of its start can fail too; strace attaches to a leader while it
-serves. Without strace no call fails and all would look well. So a run is an error if strace ends before the member, or
-if no call was reached.
+A follower is started under strace, so that the calls during its startup can fail too. For a leader, strace attaches to
+the running process. Without strace no call would fail, and the run would wrongly pass. A run is therefore an error if
+strace exits before the member, or if the member never made the Nth call.
 """
 
 import math
@@ -28,15 +29,17 @@ from cluster.exit_codes import RoleExit
 TARGETS = ("leader", "follower")
 
 CALLS = ("fdatasync", "fsync", "pwrite64", "writev", "fallocate", "ftruncate", "rename")
-"""The system calls by which journal and database change the disk."""
+"""The system calls with which the journal and the database write to the disk."""
 
 REACHED_S = 30.0
-"""A member that serves and has not made that many calls by then does not make them under this load."""
+"""How long to wait for a serving member to make the Nth call. If it has not made the call by then, it will not make it
+under this load."""
 
 
 @dataclass(frozen=True)
 class Fault:
-    """A system call, its error, and the range of call numbers that fail, one in each round."""
+    """The system call to fail, the error that it returns, and the range of N. Each round fails the Nth call for one
+    N."""
 
     call: str
     error: str
@@ -45,21 +48,23 @@ class Fault:
 
 
 async def run(folder: Path, target: str, fault: Fault, **options: Unpack[RunOptions]) -> Run:
-    """Let one call after the other fail in a new cluster in `folder`.
+    """Make the Nth system call of a member fail, for each N in the fault's range, in a new cluster in `folder`.
 
-    Raises RuntimeError (in groups) without strace, or if no call failed.
+    Raises RuntimeError, possibly inside an exception group, if strace is unavailable or no call failed.
     """
     if shutil.which("strace") is None:
         raise RuntimeError("strace is needed: apt-get install strace")
     async with running(Roles(folder), f"{fault.call} {fault.error}", target, **options) as harness:
         found = await run_rounds(harness, Extent(fault.last - fault.first + 1), partial(_inject, harness, fault))
     if not found.faults and not found.violations:
-        raise RuntimeError(f"no call failed: {fault.call} number {fault.first} to {fault.last} was never reached")
+        raise RuntimeError(
+            f"no failure was injected: the member never made {fault.call} calls number {fault.first} to {fault.last}"
+        )
     return found
 
 
 def tracer_of(pid: int) -> int:
-    """The process that traces a process, or 0 (proc(5), status)."""
+    """Return the pid of the process that traces `pid`, or 0 if it is not traced (TracerPid in proc(5))."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith("TracerPid:"))
 
@@ -71,16 +76,19 @@ async def wait_ended(
     traced: Callable[[], bool],
     reached_s: float = REACHED_S,
 ) -> bool:
-    """Wait until a member has ended. False: it has served for `reached_s`, so the call was not reached.
+    """Wait until a member exits because of the injected failure, and return True.
 
-    Raises RuntimeError if it serves and is not traced.
+    Returns False if the member has served for `reached_s` seconds without exiting, which means that it never made the
+    call. Raises RuntimeError if the member serves while it is not traced.
     """
     until = math.inf
     while process.poll() is None:
         if until == math.inf and serves():
             until = trio.current_time() + reached_s
         if until < math.inf and not traced() and process.poll() is None:
-            raise RuntimeError(f"strace does not trace process {process.pid}, so no call fails there")
+            raise RuntimeError(
+                f"strace does not trace process {process.pid}, so no system call of that process can be made to fail"
+            )
         if trio.current_time() > until:
             return False
         await trio.sleep(0.02)
@@ -89,11 +97,15 @@ async def wait_ended(
 
 @asynccontextmanager
 async def fail_calls(pid: int, calls: Sequence[str], error: str, when: str) -> AsyncIterator[subprocess.Popen[bytes]]:
-    """Let system calls of a running process fail while the context is open; yields strace. `when`: see strace(1)."""
+    """Make system calls of a running process fail while the context is active, and yield the strace process.
+
+    `when` selects which calls fail, in the syntax of strace(1).
+    """
     names = ",".join(calls)
     injection = f"--inject={names}:error={error}:when={when}"
     line = ["strace", "-f", "-q", f"--trace={names}", injection, "-o", "/dev/null", "-p", str(pid)]
-    tracer = subprocess.Popen(line, stderr=subprocess.DEVNULL)  # noqa: ASYNC220, S603 - strace
+    # Starts strace with trusted arguments.
+    tracer = subprocess.Popen(line, stderr=subprocess.DEVNULL)  # noqa: ASYNC220, S603
     try:
         yield tracer
     finally:
@@ -103,7 +115,10 @@ async def fail_calls(pid: int, calls: Sequence[str], error: str, when: str) -> A
 
 
 async def _inject(harness: Harness[Roles], fault: Fault, number: int) -> float:
-    """One failed call, its consequences, and the restart of the member."""
+    """Make one system call of a member fail, check that the member exits, and restart the member.
+
+    Returns the time of the failure. Raises FaultSkipped if the member never made the call.
+    """
     roles, call, nth = harness.cluster, fault.call, fault.first + number
     leader = (await harness.members.leader()).name
     [victim] = harness.victims(harness.run.target, leader, number)
@@ -123,7 +138,10 @@ async def _inject(harness: Harness[Roles], fault: Fault, number: int) -> float:
     if reached:
         code, logged = process.returncode, roles.log_entries(victim, "disk_failed")
         if code != RoleExit.DISK or len(logged) != 1:
-            harness.violation(f"{victim} exited with {code} after {call} number {nth} failed, and logged {logged}")
+            harness.violation(
+                f"{victim} did not exit as expected after {call} call number {nth} failed: exit code {code}, "
+                f"log entries {logged}"
+            )
         harness.run.count("members that ended")
         await harness.writes_resumed(failed)
     else:
@@ -131,7 +149,9 @@ async def _inject(harness: Harness[Roles], fault: Fault, number: int) -> float:
         harness.run.count("calls not reached")
     await harness.restart(victim)
     await harness.wait_recovered()
-    harness.say(f"{call} {nth} of {victim}: {'failed, and the member ended' if reached else 'was not reached'}")
+    harness.say(
+        f"{call} call number {nth} of {victim}: {'failed, and the member exited' if reached else 'was never made'}"
+    )
     if not reached:
         raise FaultSkipped
     return failed

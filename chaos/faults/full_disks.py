@@ -1,14 +1,17 @@
-"""Full disks, of one member or of all, on real processes under load.
+"""Fills the disk of one member or of all members, on real processes under load.
 
-Each of these members has its folder on a small file system of its own (tmpfs, or btrfs in a file). It is mounted only
-for this process and its children: `run` starts `python -P -m chaos.faults.full_disks` in its own mount namespace.
+Each affected member has its folder on its own small file system (tmpfs, or btrfs in an image file). `run` starts
+`python -P -m chaos.faults.full_disks` in a new mount namespace, so the mounts are visible only to that process and its
+children.
 
-A file takes all space, to the last byte. If only one member is full, which leads in every other round, no write may be
-refused, also after it has fallen behind. If all are full, growing writes must be refused with the reason, while reads
-and deletes work; when deletes have used up the preallocated space they must be refused too, while reads work.
+A ballast file takes all free space, to the last byte.
+* If only one member is full, no write may be refused, even after that member has fallen behind. The full member is the
+  leader in every second round.
+* If all members are full, writes that need more space must be refused with the reason, while reads and deletes work.
+  When deletes have used up the preallocated space, deletes must be refused too, while reads still work.
 
-No member exits, and when the file is deleted all continue without a restart. At the end the members' data is copied
-into their folders, so that it can be inspected.
+No member may exit, and all must continue without a restart once the ballast file is deleted. At the end, the members'
+data is copied back into their ordinary folders for inspection.
 """
 
 import logging
@@ -46,25 +49,25 @@ TARGETS = ("one", "all")
 FILE_SYSTEMS = ("tmpfs", "btrfs")
 
 NOT_MOUNTED = 3
-"""Exit code of the process in its own mount namespace if it cannot mount."""
+"""The exit code of the subprocess if it cannot mount the test file systems."""
 
 DISK_BYTES = {"tmpfs": 160 * MIB, "btrfs": 320 * MIB}
-"""btrfs reserves a part for its own metadata."""
+"""The size of each test file system. btrfs needs more, because it reserves space for its own metadata."""
 
 FREE_BYTES_MIN = 48 * MIB
 
-REFUSED_S_MAX = 15.0  # from the last free byte until a write is refused
-RESUMED_S_MAX = 30.0  # from free space until a write is accepted
-DELETES_S_MAX = 45.0  # until deletes are refused too
-BEHIND_S_MAX = 120.0  # until a full member has fallen behind, and until it has caught up
+REFUSED_S_MAX = 15.0  # time limit from filling the disk until a write is refused
+RESUMED_S_MAX = 30.0  # time limit from freeing the space until a write is accepted
+DELETES_S_MAX = 45.0  # time limit until deletes on a full disk are refused too
+BEHIND_S_MAX = 120.0  # time limit for a full member to fall behind, and again to catch up
 DELETE_CLIENTS = 8
 FULL_S_MIN = 3.0
-TERMINATION_S_MAX = 60.0  # how long the process has to stop its cluster
+TERMINATION_S_MAX = 60.0  # time limit for the subprocess to stop its cluster after SIGTERM
 
 _PROBE = object_path(Name("default", "full/probe"))
 
 _LIMITS = {
-    "journal_segment_bytes": MIB,  # as much is preallocated, and the deletes have to use it up
+    "journal_segment_bytes": MIB,  # small, because deletes must use up one preallocated segment
     "preallocate_bytes": 16 * MIB,
     "free_bytes_min": FREE_BYTES_MIN,
     "free_percent_min": 0.0,
@@ -81,9 +84,9 @@ async def run(
     file_system: str = "tmpfs",
     say: Callable[[str], None],
 ) -> Run:
-    """Fill disks of a new cluster in `folder` again and again, in a process with its own mount namespace.
+    """Repeatedly fill and free the disks of a new cluster in `folder`, in a subprocess with its own mount namespace.
 
-    Raises subprocess.CalledProcessError.
+    Raises subprocess.CalledProcessError if the subprocess fails.
     """
     report = folder.with_name(f"{folder.name}-report")
     namespace = ["unshare", "--mount", *([] if os.getuid() == 0 else ["--map-root-user"])]
@@ -106,7 +109,7 @@ async def run(
 
 
 async def _terminate(process: trio.Process) -> None:
-    """Let the process stop its cluster, if it still runs."""
+    """If the subprocess is still running, send it SIGTERM so that it stops its cluster, and kill it after a timeout."""
     with trio.CancelScope(shield=True):
         if process.poll() is None:
             process.terminate()
@@ -118,7 +121,7 @@ async def _terminate(process: trio.Process) -> None:
 
 @dataclass
 class _Disks:
-    """The small file systems of some members."""
+    """The small test file systems that are mounted on the folders of some members."""
 
     places: list[Path]
     file_system: str
@@ -127,7 +130,7 @@ class _Disks:
         for place in self.places:
             _copy(place, _beside(place, "aside"))
             self._mount_at(place)
-            write_in_place(place)  # as for a new member
+            write_in_place(place)  # prepares the empty folder in the same way as a new member's folder
             _copy(_beside(place, "aside"), place)
             shutil.rmtree(_beside(place, "aside"))
 
@@ -180,12 +183,12 @@ def _allocate_all(file: int, place: Path) -> None:
     while size >= facts.f_frsize:
         try:
             os.posix_fallocate(file, os.fstat(file).st_size, size)
-        except OSError:  # less is free than reported, or another process took some of it
+        except OSError:  # less space is free than reported, or another process used some
             size //= 2
 
 
 def _create(folder: Path, target: str, file_system: str) -> tuple[Roles, _Disks]:
-    """Create the cluster, with the folders of some members on small file systems."""
+    """Create the cluster, and mount small file systems on the folders of one member or of all members."""
     roles = Roles(folder)
     limits = msgspec.structs.replace(roles.config.limits, **_LIMITS)
     roles.configure(msgspec.structs.replace(roles.config, limits=limits))
@@ -205,7 +208,7 @@ async def _run_mounted(roles: Roles, disks: _Disks, target: str, extent: Extent,
 
 
 def _say(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)  # noqa: T201 - `run` reads it
+    print(text, file=sys.stderr, flush=True)  # noqa: T201 - the parent process reads this output
 
 
 @dataclass
@@ -215,7 +218,8 @@ class _Fills:
     disks: _Disks
 
     async def fill_one(self, number: int) -> float | None:
-        """Fill the disk of one member, write until that member is behind, and free the space again."""
+        """Fill the disk of one member, write until that member falls behind, free the space, and wait until it catches
+        up."""
         harness, config, pids = self.harness, self.roles.config, self._pids()
         connection, slot = Connection(self.roles.access()), config.member[-1].slot
         async with connected(config, operator_identity(config)) as operator:
@@ -232,7 +236,8 @@ class _Fills:
             try:
                 await self._expect(connection, "PUT", {200, 201}, RESUMED_S_MAX)
                 if number % 2 == 0:
-                    with suppress(Unavailable, OutcomeUnknown):  # then the round fills a follower
+                    # If the leader transfer fails, this round fills a follower's disk.
+                    with suppress(Unavailable, OutcomeUnknown):
                         await operator.move(slot)
                 began = trio.current_time()
                 self.disks.fill()
@@ -243,11 +248,15 @@ class _Fills:
                 connection.close_nowait()
         harness.run.sample("resumed_s", resumed)
         await self._check_running(pids)
-        harness.say(f"{number + 1}: disk full: behind after {behind:.2f} s; freed: caught up after {resumed:.2f} s")
+        harness.say(
+            f"{number + 1}: the member fell behind {behind:.2f} s after its disk was filled, "
+            f"and caught up {resumed:.2f} s after the space was freed"
+        )
         return began
 
     async def fill_all(self, number: int) -> float | None:
-        """Fill the disks, and free the space again."""
+        """Fill the disks of all members, check which requests are refused, free the space, and check that writes
+        resume."""
         harness = self.harness
         pids = self._pids()
         connection = Connection(self.roles.access())
@@ -271,22 +280,24 @@ class _Fills:
         harness.run.sample("deletes_taken", deletes)
         await self._check_running(pids)
         harness.say(
-            f"{number + 1}: disk full: write refused after {refused:.2f} s, read in {read:.2f} s, deleted in "
-            f"{deleted:.2f} s, {deletes} more deletes until refusal; disk freed: written after {resumed:.2f} s"
+            f"{number + 1}: with full disks, a write was refused after {refused:.2f} s, a read took {read:.2f} s, a "
+            f"delete took {deleted:.2f} s, and {deletes} more deletes succeeded; "
+            f"writes resumed {resumed:.2f} s after the space was freed"
         )
         return began
 
     async def _check_running(self, pids: dict[str, int]) -> None:
         ended = [name for name, process in self.roles.processes.items() if process.poll() is not None]
         if ended or pids != self._pids():
-            self.harness.violation(f"{ended} ended when the disk was full")
+            self.harness.violation(f"these processes exited while the disk was full: {ended}")
         await self.harness.members.wait_up()
 
     def _pids(self) -> dict[str, int]:
         return {name: process.pid for name, process in self.roles.processes.items()}
 
     async def _delete_until_refused(self) -> int:
-        """Delete, with the longest names, until a delete is refused for lack of space. Returns how many succeeded."""
+        """Send deletes with very long keys until a delete is refused for lack of space. Return how many deletes
+        succeeded."""
         succeeded, last = 0, ""
         with trio.move_on_after(DELETES_S_MAX) as waited:
             async with trio.open_nursery() as nursery:
@@ -317,7 +328,8 @@ class _Fills:
         return succeeded
 
     async def _expect(self, connection: Connection, method: str, statuses: set[int], longest_s: float) -> float:
-        """Repeat a request until its status is one of these. Returns the seconds; a timeout is a violation."""
+        """Repeat a request until it returns one of `statuses`, and return the elapsed seconds. Records a violation on
+        timeout."""
         began = trio.current_time()
         last = ""
         body = b"x" * 4000 if method == "PUT" else b""
@@ -333,12 +345,17 @@ class _Fills:
             if response.status == 507 and len(self.disks.places) == 1:
                 break
             await trio.sleep(0.05)
-        self.harness.violation(f"{method} did not get {sorted(statuses)} within {longest_s} s, but {last}")
+        self.harness.violation(
+            f"{method} did not return a status in {sorted(statuses)} within {longest_s} s; last response: {last}"
+        )
         return longest_s
 
 
 def main() -> None:
-    """Run from the command line, in its own mount namespace. No report is written after SIGTERM."""
+    """Run the test in the subprocess that `run` starts in a new mount namespace, and write the result to a file.
+
+    No result is written after SIGTERM.
+    """
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))
     folder, target, extent_json, seed, clients, file_system, report = sys.argv[1:]
     extent = msgspec.json.decode(extent_json, type=Extent)

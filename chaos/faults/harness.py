@@ -1,9 +1,10 @@
-"""The harness of all faults on real processes: a cluster under load, its faults, and the record of the run.
+"""The shared harness for fault injection on real processes: a cluster under load, the basic faults, and the result of
+the run.
 
-`chaos.combined` injects these faults at the same time. Each other module of this package is a preset: it chooses a
-cluster, the targets and additional checks, and `run_rounds` injects its faults one after the other. The cluster
-recovers fully between two rounds, so that each fault is measured alone. A fault that missed its target (the member that
-was hit no longer led) is counted as `missed` and repeated.
+`chaos.combined` injects these faults concurrently. Each other module of this package is a preset, which chooses a
+cluster, the targets and additional checks, and has `run_rounds` inject its faults one after another. The cluster
+recovers fully between two rounds, so that each fault is measured separately. A fault can miss its target, for example
+if the member that was hit had just lost the leadership. Such a fault is counted as `missed` and repeated.
 """
 
 import random
@@ -27,34 +28,37 @@ from cluster.local.create import Shape
 from metaraft.protocol.messages import MemberStatus
 
 JUMPS_S = (3600.0, -3600.0, 900.0, -900.0)
-"""The errors of wrong clocks."""
+"""The offsets in seconds by which clock faults shift a wall clock."""
 
 MISSED_MAX = 20
-"""The run fails after this number of misses in a row."""
+"""The number of consecutive faults that may miss their target before the run fails."""
 
 FAULT_S_MAX = 300.0
-"""A fault that takes longer will never end. The longest has a pause of its own, and waits of a minute each."""
+"""The timeout after which a fault counts as stuck. It allows for the slowest fault, which includes a pause and several
+waits of up to a minute."""
 
 _KEYS = 40
-_DIRECT_CLIENT = -2  # the client's number of direct reads
+_DIRECT_CLIENT = -2  # the client number that the history uses for reads sent directly to a member
 
 
 @dataclass(frozen=True)
 class Extent:
-    """Length of a run: a number of faults or minutes, whichever is reached first. At least one of them is set."""
+    """The length of a run: a number of faults or of minutes, whichever is reached first. At least one of the two is
+    set."""
 
     faults: int | None = None
     minutes: float | None = None
 
     def reached(self, faults: int, seconds: float) -> bool:
-        """Whether the run has reached its number of faults or its time."""
+        """Return whether a run with this many faults and elapsed seconds has reached one of its limits."""
         return (self.faults is not None and faults >= self.faults) or (
             self.minutes is not None and seconds >= self.minutes * 60
         )
 
 
 class RunOptions(TypedDict):
-    """Options of all runs. `interval_s` is the time between two operations of a client, and `say` prints progress."""
+    """The options that all fault injection runs accept. `interval_s` is the time between two operations of a client,
+    and `say` prints progress."""
 
     seed: int
     clients: NotRequired[int]
@@ -63,17 +67,24 @@ class RunOptions(TypedDict):
 
 
 class FaultSkipped(Exception):
-    """The call that should fail was never made: this is no fault, and it is not repeated."""
+    """Raised if the system call that was meant to fail was never made. The round does not count as a fault, and is not
+    repeated."""
 
 
 type Inject = Callable[[int], Awaitable[float | None]]
-"""Injects the fault with this number (from 0) and waits for full recovery. Returns the time at which the fault began,
-or None if it missed its target. May raise FaultSkipped, after recovery."""
+"""A function that injects the fault with the given number (from 0), and waits for full recovery.
+
+It returns the time at which the fault began, or None if the fault missed its target. It may raise FaultSkipped after
+the recovery.
+"""
 
 
 @dataclass
 class Harness[C: LocalCluster | Roles]:
-    """A running cluster, its load, and the record of the run. Only a `LocalCluster` has a supervisor."""
+    """A running cluster with its client load and the result of the run, and methods to inject faults.
+
+    A `LocalCluster` has a supervisor that restarts processes. With `Roles`, the harness restarts them itself.
+    """
 
     cluster: C
     members: Members
@@ -87,7 +98,10 @@ class Harness[C: LocalCluster | Roles]:
 
     @asynccontextmanager
     async def killed(self, names: Sequence[str]) -> AsyncIterator[bool]:
-        """End processes with SIGKILL, and wait on exit until they run again. Yields False if one did not run."""
+        """Kill processes with SIGKILL, and wait at the end of the context until they run again.
+
+        Yields False if one of the processes was not running.
+        """
         pids = {name: self.signal(name, signal.SIGKILL) for name in names}
         yield None not in pids.values()
         cluster: LocalCluster | Roles = self.cluster
@@ -95,24 +109,28 @@ class Harness[C: LocalCluster | Roles]:
             await self.restart(*names)
         else:
             with trio.fail_after(RECOVERY_S_MAX):
-                while any(cluster.pid(name) in (None, pid) for name, pid in pids.items()):  # noqa: ASYNC110 - a file
+                # Polls the pid files.
+                while any(cluster.pid(name) in (None, pid) for name, pid in pids.items()):  # noqa: ASYNC110
                     await trio.sleep(0.05)
 
     @contextmanager
     def paused(self, name: str) -> Iterator[bool]:
-        """Stop a process while the context is open. Yields False if it did not run."""
+        """Pause a process with SIGSTOP while the context is active. Yields False if the process was not running."""
         try:
             yield self.signal(name, signal.SIGSTOP) is not None
         finally:
             self.signal(name, signal.SIGCONT)
 
     def set_clocks(self, names: Sequence[str], seconds: float) -> None:
-        """Set the wall clocks of members ahead. The members must run with `clock_commands`."""
+        """Set the wall clocks of the named members to the real time plus `seconds`.
+
+        The members must have been started with `clock_commands`.
+        """
         for name in names:
             Offset(_clock_file(self.cluster.folder, name)).set(seconds)
 
     def signal(self, name: str, number: signal.Signals) -> int | None:
-        """Signal a process. Returns its id, or None if it does not run."""
+        """Send a signal to the named process. Return its pid, or None if it is not running."""
         cluster: LocalCluster | Roles = self.cluster
         if isinstance(cluster, LocalCluster):
             return cluster.signal(name, number)
@@ -121,7 +139,10 @@ class Harness[C: LocalCluster | Roles]:
         return process.pid if process.returncode is None else None
 
     async def restart(self, *names: str) -> None:
-        """Start processes without a supervisor once they have ended. One that does not get ready is a violation."""
+        """Wait until the named processes have exited, and start them again. Only for a cluster without a supervisor.
+
+        Records a violation if a process does not become ready.
+        """
         roles: LocalCluster | Roles = self.cluster
         assert isinstance(roles, Roles)
         for name in names:
@@ -136,12 +157,16 @@ class Harness[C: LocalCluster | Roles]:
     # ---- before and after a fault
 
     async def rest(self, shortest_s: float, longest_s: float) -> MemberStatus:
-        """Wait for a random time, and return the leader."""
+        """Sleep for a random time between the two limits, and return the current leader's status."""
         await trio.sleep(self.random.uniform(shortest_s, longest_s))
         return await self.members.leader()
 
     def victims(self, kind: str, leader: str, number: int) -> list[str]:
-        """The nodes that the fault with this number hits: all, or each node of a kind in turn."""
+        """Return the names of the nodes that fault `number` hits.
+
+        For the kind `all`, these are all nodes. For other kinds, successive faults rotate through the nodes of that
+        kind.
+        """
         config = self.members.config
         if kind == "all":
             return [node.name for node in config.nodes]
@@ -154,18 +179,19 @@ class Harness[C: LocalCluster | Roles]:
         return [names[number % len(names)]]
 
     async def writes_resumed(self, since: float) -> float:
-        """Wait until a write that began after `since` is acknowledged. Returns the seconds from `since` until then."""
+        """Wait until a write that began after the time `since` is acknowledged, and return the seconds elapsed since
+        that time."""
         await self.load.progress.acknowledged_since(since)
         return trio.current_time() - since
 
     async def wait_recovered(self) -> None:
-        """Wait until all processes are up and all members follow one leader. Raises trio.TooSlowError."""
+        """Wait until all processes are up and all members follow one leader. Raises trio.TooSlowError on timeout."""
         if isinstance(self.cluster, LocalCluster):
             await self.cluster.wait_all_up()
         await self.members.wait_up()
 
     async def terms_since(self, leader: MemberStatus) -> int:
-        """The number of Raft terms that have begun since this status."""
+        """Return the number of Raft terms that have begun since the status `leader` was taken."""
         return (await self.members.leader()).term - leader.term
 
     def violation(self, text: str) -> None:
@@ -174,7 +200,10 @@ class Harness[C: LocalCluster | Roles]:
         self.load.history.violations.append(text)
 
     async def read_from(self, slot: int, key: str, *, timeout_s: float) -> bool:
-        """Read a key from one member, whether or not it leads, and add the result to the history. False: no result."""
+        """Read a key directly from one member, whether or not it is the leader, and add the result to the history.
+
+        Returns False if the member did not serve the read.
+        """
         etag = self.members.etag(slot, self.load.bucket, key, timeout_s=timeout_s)
         return await self.load.record_read(key, _DIRECT_CLIENT, etag)
 
@@ -189,7 +218,10 @@ async def running[C: LocalCluster | Roles](
     mix: Mapping[str, float] = MIX,
     **options: Unpack[RunOptions],
 ) -> AsyncIterator[Harness[C]]:
-    """Start a cluster, and stop it at the end. `command` and `target` name the run; for the others see `Load`."""
+    """Start a cluster, yield a harness for it, and stop the cluster when the context exits.
+
+    `command` and `target` label the run in its result. `large` and `mix` are passed to `Load`.
+    """
     seed, clients = options["seed"], options.get("clients", 16)
     async with cluster.running(), Members.connected(cluster.config) as members:
         accesses = [cluster.access()]
@@ -201,7 +233,8 @@ async def running[C: LocalCluster | Roles](
 
 
 def clock_commands(folder: Path) -> dict[str, list[str]]:
-    """The `wrap` of `Roles` with which the clocks of its members can be set."""
+    """Return a command prefix for each member that makes its wall clock adjustable. Pass the result to `Roles` as
+    `wrap`."""
     names = [f"meta-{number}" for number in range(1, Shape.members + 1)]
     return {name: command(_clock_file(folder, name)) for name in names}
 
@@ -211,13 +244,13 @@ def _clock_file(folder: Path, name: str) -> Path:
 
 
 async def run_rounds(harness: Harness[Any], extent: Extent, inject: Inject) -> Run:
-    """Inject faults under load until the extent is reached, read all keys, check the history, and fill in the run.
+    """Inject faults under load until `extent` is reached, then read all keys, check the history, and return the result.
 
-    A cluster that does not recover, or accepts no more writes, ends the run with a violation.
+    If the cluster does not recover or accepts no more writes, the run stops with a violation.
     """
     load, run = harness.load, harness.run
     began = trio.current_time()
-    rounds: list[tuple[float, bool]] = []  # when each began, and whether it was a fault
+    rounds: list[tuple[float, bool]] = []  # for each round: its start time, and whether a fault was injected
     async with trio.open_nursery() as nursery:
         nursery.start_soon(load.run, harness.interval_s)
         try:
@@ -226,7 +259,9 @@ async def run_rounds(harness: Harness[Any], extent: Extent, inject: Inject) -> R
                     await load.progress.acknowledged_since(trio.current_time())
                     rounds.append(await inject_until_hit(inject, len(rounds), run))
         except trio.TooSlowError:
-            harness.violation(f"fault {len(rounds) + 1}: no recovery, or no writes, in time")
+            harness.violation(
+                f"fault {len(rounds) + 1}: the cluster did not recover or accept writes before the timeout"
+            )
         stopped = trio.current_time()
         nursery.cancel_scope.cancel()
     stops = [*(start for start, _ in rounds[1:]), stopped]
@@ -239,7 +274,10 @@ async def run_rounds(harness: Harness[Any], extent: Extent, inject: Inject) -> R
 
 
 async def check_history(harness: Harness[Any]) -> None:
-    """Without faults and load: read all keys, compare the members, check the history, and fill in the run."""
+    """Read all keys, compare the members' databases, check the history, and store the findings in the run's result.
+
+    The faults and the load must have stopped.
+    """
     load, run = harness.load, harness.run
     harness.say(f"reading {len(load.history.operations)} keys, and checking the history")
     await load.read_back()
@@ -253,9 +291,9 @@ async def check_history(harness: Harness[Any]) -> None:
 
 
 async def inject_until_hit(inject: Inject, number: int, run: Run) -> tuple[float, bool]:
-    """Repeat a fault until it hits its target. Returns when it began, and False if it was skipped.
+    """Repeat a fault until it hits its target. Return the time at which it began, and False if it was skipped.
 
-    Raises RuntimeError after MISSED_MAX misses.
+    Raises RuntimeError after `MISSED_MAX` misses.
     """
     for _ in range(MISSED_MAX):
         began = trio.current_time()
@@ -270,9 +308,9 @@ async def inject_until_hit(inject: Inject, number: int, run: Run) -> tuple[float
 
 
 async def _compare_members(harness: Harness[Any]) -> None:
-    """Without load all members reach the same log index with the same rows."""
+    """Check that all members reach the same log index with the same rows. The load must have stopped."""
     try:
         if not await harness.members.wait_equal():
-            harness.violation("members that have applied the same log have different rows")
+            harness.violation("members that have applied the same log have different database rows")
     except trio.TooSlowError:
-        harness.violation("members do not reach the same log index, although nothing is written")
+        harness.violation("the members did not reach the same log index, although all writes had stopped")

@@ -1,7 +1,7 @@
-"""`kill -9` under load: the leader, a follower, each chunk daemon, the API, or all at once.
+"""Kills processes with `kill -9` under load: the leader, a follower, a chunk daemon, the API process, or all together.
 
-After each kill the run waits until writes are acknowledged again, which is the measured time, and until all processes
-are back. A kill counts only if the process was there and, for the leader, if the cluster had to elect another one.
+After each kill, the run measures the time until writes are acknowledged again, and waits until all processes have
+restarted. A kill counts only if the process was running and, for the leader, if it caused an election.
 """
 
 from functools import partial
@@ -17,13 +17,16 @@ from chaos.load.run_log import SILENCE, Run
 KINDS = ("leader", "follower", "chunkd", "api", "all")
 
 TARGETS = (*KINDS, "each")
-"""What is killed; `each`: all kinds in turn."""
+"""The valid targets of `trilith chaos kill`. The target `each` rotates through all the other targets."""
 
 
 async def run(
     folder: Path, target: str, extent: Extent, *, large: bool | None = None, **options: Unpack[RunOptions]
 ) -> Run:
-    """Kill processes of a new cluster in `folder`. `large`: see `Load` (default: unless only members are killed)."""
+    """Repeatedly kill processes of a new cluster in `folder`.
+
+    `large` is passed to `Load`. By default it is true unless the target is the leader or a follower.
+    """
     large = target not in ("leader", "follower") if large is None else large
     async with running(LocalCluster(folder), "kill", target, large=large, **options) as harness:
         return await run_rounds(harness, extent, partial(_inject, harness))

@@ -1,11 +1,13 @@
-"""A faulty network under load: full, one-way and partial partitions, slow links, corrupt data.
+"""Injects network faults under load: full, one-way and partial partitions, slow links and corrupt data.
 
-Two shares of the time from a fault until full recovery show how well the cluster did: with a leader that could commit,
-of the time in which a majority could communicate both ways (`chaos.load.leader_monitor`); and with acknowledged writes.
+Two ratios describe how well the cluster coped between a fault and full recovery:
+* The share of time with a leader that could commit, out of the time in which a majority could communicate in both
+  directions (`chaos.load.leader_monitor`).
+* The share of time with acknowledged writes.
 
-Members that are cut off from the majority get direct reads and commits, as from a client on their side: none may
-succeed before the network heals. A leader among them must step down in time. The fault lasts until that is checked,
-even if it was meant to be shorter. After each fault all members follow one leader again.
+Members that are cut off from the majority receive direct reads and commits, as if from a client on their side of the
+partition. None of these may succeed before the network heals. A cut-off leader must step down in time, and the fault is
+extended until that has been checked. After each fault, all members must follow one leader again.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -28,19 +30,24 @@ STEP_DOWN_SLACK_S = 2.0
 """How long after `leader_fallback_s` a leader without a majority may still consider itself the leader."""
 
 DROPPED_S_MAX = 30.0
-"""The longest time until a damaged connection is dropped: a flipped bit in the length of a record is noticed only after
-that many bytes, up to 16 KiB of heartbeats."""
+"""The time within which a connection with corrupt data must be closed.
+
+A flipped bit in the length of a TLS record is detected only once that many bytes have arrived, which can take up to 16
+KiB of heartbeats.
+"""
 
 STALL_S = 0.3
 
 type During = Callable[[], Awaitable[None]]
-"""What runs while a fault lasts. It is cancelled at the end of the fault; what it shields delays that end."""
+"""A task that runs while a network fault lasts. It is cancelled when the fault's time is up, and can extend the fault
+by shielding its work."""
 
 
 async def run(
     folder: Path, target: str, extent: Extent, *, seconds: tuple[float, float], **options: Unpack[RunOptions]
 ) -> Run:
-    """Faults of one kind in a new cluster in `folder`. `seconds`: shortest and longest fault."""
+    """Inject network faults of one kind into a new cluster in `folder`. `seconds` is the minimum and maximum duration
+    of a fault."""
     network = Network(folder, Shape(transport="tcp"), options["seed"])
     async with running(network, "net", target, **options) as harness, trio.open_nursery() as nursery:
         monitor = LeaderMonitor(harness.members, harness.load.history, network.connected)
@@ -61,9 +68,10 @@ async def run(
 
 
 async def stepped_down(leads: Callable[[], Awaitable[bool]], longest_s: float) -> float | None:
-    """Seconds until a member that is cut off steps down; None if it does not within `longest_s`.
+    """Wait until a cut-off leader steps down, and return the elapsed seconds, or None if it is still the leader after
+    `longest_s`.
 
-    Shielded from cancellation: a fault that ended earlier would hide the violation.
+    The wait is shielded from cancellation, because ending the fault earlier would hide the violation.
     """
     began = trio.current_time()
     with trio.CancelScope(shield=True):
@@ -77,7 +85,8 @@ async def stepped_down(leads: Callable[[], Awaitable[bool]], longest_s: float) -
 async def _inject(
     harness: Harness[Network], monitor: LeaderMonitor, seconds: tuple[float, float], number: int
 ) -> tuple[float, float]:
-    """Returns the time at which the fault began, and the time of full recovery."""
+    """Inject one network fault, and wait for recovery. Return the time at which the fault began and the time of full
+    recovery."""
     leader, run = await harness.rest(0.5, 1.5), harness.run
     duration_s, began = harness.random.uniform(*seconds), trio.current_time()
     what, during = _begin(harness, number, leader.name, duration_s)
@@ -102,15 +111,16 @@ async def _inject(
     run.sample("served_share", served := harness.load.progress.served(began, recovered))
     for name, process in harness.cluster.processes.items():
         if process.poll() is not None:
-            harness.violation(f"{name} ended with {process.returncode}")
+            harness.violation(f"{name} exited with code {process.returncode} during a network fault")
     harness.say(
-        f"{number + 1}: {what} for {healed - began:.1f} s; writes in {served:.0%} of the time until full recovery"
+        f"{number + 1}: {what} for {healed - began:.1f} s; writes succeeded in {served:.0%} of the time until full "
+        "recovery"
     )
     return began, recovered
 
 
 def _begin(harness: Harness[Network], number: int, leader: str, duration_s: float) -> tuple[str, During]:
-    """Begin a fault. Returns its description, and what to run until it ends."""
+    """Start a network fault. Return its description, and the task to run while the fault lasts."""
     network, rng = harness.cluster, harness.random
     followers = [name for name in network.members if name != leader]
     rng.shuffle(followers)
@@ -137,9 +147,11 @@ def _begin(harness: Harness[Network], number: int, leader: str, duration_s: floa
         case "slow":
             what, change = [*SLOW.items()][number % len(SLOW)]
         case "swizzle":
-            return "links held one by one and released in another order", partial(_swizzle, harness, links, duration_s)
+            return "links stalled one by one and released in a different order", partial(
+                _swizzle, harness, links, duration_s
+            )
         case "stalls":
-            return f"links that stall for {STALL_S} s now and then", partial(_stall, harness, links)
+            return f"links that stall for {STALL_S} s at random times", partial(_stall, harness, links)
         case "damage":
             return "corrupt data", partial(_damage, harness)
         case unknown:
@@ -150,21 +162,28 @@ def _begin(harness: Harness[Network], number: int, leader: str, duration_s: floa
 
 
 async def _check_isolated(harness: Harness[Network], name: str, *, leads: bool) -> None:
-    """Send reads and commits to a member that is cut off: any that succeeds is a violation. A leader must step down."""
+    """Send reads and commits to a cut-off member, and record a violation if any succeeds.
+
+    If the member is the leader, also check that it steps down in time.
+    """
     [slot] = [slot for slot, other in harness.members.names.items() if other == name]
 
     async def read_forever() -> None:
         while True:
             key = harness.random.choice(harness.load.keys_in_use())
             if await harness.read_from(slot, key, timeout_s=1.0):
-                harness.violation(f"slot {slot} was cut off and answered a read of {key}")
+                harness.violation(
+                    f"the member in slot {slot} served a read of {key} while it was cut off from the majority"
+                )
             harness.run.count("reads sent to isolated members")
             await trio.sleep(0.05)
 
     async def commit_forever() -> None:
         while True:
             if await harness.members.commits(slot, timeout_s=1.0):
-                harness.violation(f"slot {slot} was cut off and acknowledged a commit")
+                harness.violation(
+                    f"the member in slot {slot} acknowledged a commit while it was cut off from the majority"
+                )
             harness.run.count("commits sent to isolated members")
             await trio.sleep(0.05)
 
@@ -178,13 +197,16 @@ async def _check_isolated(harness: Harness[Network], name: str, *, leads: bool) 
         if leads:
             longest_s = harness.cluster.config.timings.leader_fallback_s + STEP_DOWN_SLACK_S
             if (took := await stepped_down(still_leads, longest_s)) is None:
-                harness.violation(f"slot {slot} was cut off and did not step down within {longest_s:.1f} s")
+                harness.violation(
+                    f"the leader in slot {slot} was cut off from the majority, but did not step down within "
+                    f"{longest_s:.1f} s"
+                )
             else:
                 harness.run.sample("stepped_down_s", took)
 
 
 async def _swizzle(harness: Harness[Network], links: list[Proxy], duration_s: float) -> None:
-    """Hold links one by one, and release them in another order (after FoundationDB's swizzle-clogging)."""
+    """Stall the links one by one, and release them in a different order (like FoundationDB's swizzle-clogging)."""
     for change in (Proxy.hold, Proxy.heal):
         harness.random.shuffle(links)
         for link in links:
@@ -193,7 +215,7 @@ async def _swizzle(harness: Harness[Network], links: list[Proxy], duration_s: fl
 
 
 async def _stall(harness: Harness[Network], links: Sequence[Proxy]) -> None:
-    """Stop each link independently for 5 % of the time."""
+    """Stall each link independently for 5 % of the time, until cancelled."""
 
     async def stall(link: Proxy) -> None:
         while True:
@@ -208,7 +230,7 @@ async def _stall(harness: Harness[Network], links: Sequence[Proxy]) -> None:
 
 
 async def _damage(harness: Harness[Network]) -> None:
-    """Corrupt one piece after the other, on links that carry data."""
+    """Repeatedly corrupt a piece of data on a random busy link, and wait each time until that connection is closed."""
     network, links, rng = harness.cluster, harness.cluster.links, harness.random
     while True:
         leader = (await harness.members.leader()).name
@@ -225,10 +247,15 @@ async def _damage(harness: Harness[Network]) -> None:
 
 
 async def _wait_dropped(harness: Harness[Network], damaged: Damaged) -> None:
-    """Wait for the end of the connection, even if the fault should be over: the network heals only after it."""
+    """Wait until the connection with corrupt data is closed, and record a violation on timeout.
+
+    The wait is shielded from cancellation, so the network does not heal before it finishes.
+    """
     harness.run.count("pieces damaged")
     with trio.move_on_after(DROPPED_S_MAX, shield=True) as waited:
         await damaged.dropped.wait()
         harness.run.count("connections dropped for it")
     if waited.cancelled_caught:
-        harness.violation(f"a connection continued for {DROPPED_S_MAX} s with corrupt data: {damaged.kind}")
+        harness.violation(
+            f"a connection was still open {DROPPED_S_MAX} s after its data was corrupted ({damaged.kind})"
+        )

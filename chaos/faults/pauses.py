@@ -1,9 +1,10 @@
-"""SIGSTOP under load: a process stops for some seconds, at any point of its work, and continues.
+"""Pauses a process with SIGSTOP for some seconds under load, at an arbitrary point of its work, and then resumes it.
 
-A leader that was stopped believes for a moment that it still leads. So it gets direct reads: some are sent while it is
-stopped, to be the first that it finds, and more for AWAKE_S after it continues, while clients use the API as usual.
-All results are part of the history, where an old value is a violation. A stopped follower or chunk daemon may only cost
-time: write latency is measured before and during the pause.
+A resumed leader briefly still considers itself the leader, so the run sends reads directly to it. Some reads are sent
+during the pause, so that they are the first requests that it handles. More follow for `AWAKE_S` after it resumes, while
+the clients use the API as usual. All results go into the history, where a stale value is a violation.
+
+A paused follower or chunk daemon may only increase latency, so write latency is measured before and during the pause.
 """
 
 import signal
@@ -21,19 +22,23 @@ from metaraft.protocol.messages import MemberStatus
 
 TARGETS = ("leader", "follower", "chunkd")
 
-READERS = 12  # concurrent direct reads
-AWAKE_S = 1.0  # how long a leader that continued gets direct reads
-READS_MIN = 10  # of each reader, also if a busy machine needs longer for them
-READ_INTERVAL_S = 0.01  # leaves time for the member's other work, and for the checker
+READERS = 12  # number of clients that read directly from the resumed leader
+AWAKE_S = 1.0  # how long a resumed leader receives direct reads
+READS_MIN = 10  # minimum reads per client, even if they take longer than AWAKE_S
+READ_INTERVAL_S = 0.01  # pause between direct reads, to leave CPU time for the member and the checker
 
 SETTLED_S = 2.0
-"""From then on (or from its middle on, if it is short) a pause should not be felt, unless it is the leader's."""
+"""The time after the start of a pause from which clients should not notice it, unless the leader is paused.
+
+For a short pause, half of its duration is used instead.
+"""
 
 
 async def run(
     folder: Path, target: str, extent: Extent, *, seconds: Sequence[float], **options: Unpack[RunOptions]
 ) -> Run:
-    """Stop and continue processes of a new cluster in `folder`, for each of `seconds` in turn."""
+    """Repeatedly pause and resume processes of a new cluster in `folder`, rotating through the durations in
+    `seconds`."""
     async with running(LocalCluster(folder), "pause", target, large=target == "chunkd", **options) as harness:
         return await run_rounds(harness, extent, partial(_inject, harness, seconds))
 
@@ -46,11 +51,11 @@ async def _inject(harness: Harness[LocalCluster], lengths_s: Sequence[float], nu
         leader = await harness.members.leader()
     [victim] = harness.victims(harness.run.target, leader.name, number)
     if victim == leader.name and not await _read(harness, leader, harness.load.keys_in_use()[0]):
-        return None  # it no longer leads, or direct reads do not reach it and would show nothing
+        return None  # missed: the member lost the leadership, or direct reads do not reach it
 
     async def measure_silence() -> None:
         harness.run.sample(SILENCE, silence := await harness.writes_resumed(began))
-        harness.say(f"{number + 1}: {victim} stopped for {seconds:g} s; writes resumed after {silence:.2f} s")
+        harness.say(f"{number + 1}: {victim} was paused for {seconds:g} s; writes resumed after {silence:.2f} s")
 
     with harness.paused(victim) as is_hit:
         if not is_hit:
@@ -70,7 +75,8 @@ async def _inject(harness: Harness[LocalCluster], lengths_s: Sequence[float], nu
 
 
 async def _continue_and_read(harness: Harness[LocalCluster], leader: MemberStatus) -> None:
-    """Send reads before the leader continues, and more while it finds out that it no longer leads."""
+    """Send direct reads to the paused leader, resume it, and keep reading while it discovers that it has lost the
+    leadership."""
 
     async def read_until(end: float, reader: int) -> None:
         reads = 0
@@ -82,7 +88,7 @@ async def _continue_and_read(harness: Harness[LocalCluster], leader: MemberStatu
     async with trio.open_nursery() as nursery:
         for key in harness.load.keys_in_use():
             nursery.start_soon(_read, harness, leader, key)
-        await trio.sleep(0.05)  # they are in its socket
+        await trio.sleep(0.05)  # lets the reads arrive in the paused leader's socket buffer
         harness.signal(leader.name, signal.SIGCONT)
         for reader in range(READERS):
             nursery.start_soon(read_until, trio.current_time() + AWAKE_S, reader)

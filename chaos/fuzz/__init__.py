@@ -1,1 +1,2 @@
-"""Fuzzing of all that the servers parse: requests, documents, frames between nodes, and MinIO's files."""
+"""Fuzzes everything that the servers parse: HTTP requests, XML documents, RPC frames between nodes, and MinIO's
+files."""

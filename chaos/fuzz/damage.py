@@ -1,4 +1,4 @@
-"""Damages bytes at random, in the ways that parsers fail on."""
+"""Mutates bytes at random, in ways that tend to break parsers."""
 
 from collections.abc import Iterator, Sequence
 from random import Random
@@ -9,7 +9,10 @@ _REPEATS = (1, 2, 40)
 
 
 def damage(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
-    """Replace a few places by nothing, a token, random bytes, or copies of what is there; or flip bits."""
+    """Return `data` with a few random mutations.
+
+    Each mutation deletes a span, repeats it, flips bits in it, or replaces it with a token or with random bytes.
+    """
     for _ in range(random.choice(_COUNTS)):
         at = random.randrange(len(data) + 1)
         stop = at + random.choice(_SIZES)
@@ -29,14 +32,15 @@ def damage(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
 
 
 def cut(random: Random, data: bytes, most: int = 4) -> list[bytes]:
-    """The data in at most this many pieces."""
+    """Split `data` at random positions into at most `most` non-empty pieces."""
     places = sorted(random.randrange(len(data) + 1) for _ in range(random.randrange(most)))
     pieces = [data[start:stop] for start, stop in zip([0, *places], [*places, len(data)], strict=True)]
     return [piece for piece in pieces if piece]
 
 
 def shorter(data: bytes) -> Iterator[bytes]:
-    """The data without each half, quarter, and so on, the largest pieces first."""
+    """Yield shorter variants of `data` for shrinking a failing input: without each half, then without each quarter, and
+    so on."""
     size = len(data)
     while size > 1:
         size = -(-size // 2)

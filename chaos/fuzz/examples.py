@@ -1,6 +1,6 @@
-"""Valid requests of all operations, as the tables of the product name them, with random parameters and headers.
+"""Generates valid requests for all operations in the product's operation tables, with random parameters and headers.
 
-BUCKET, KEY, UPLOAD, ETAG and OWNER are placeholders for what exists on the server.
+BUCKET, KEY, UPLOAD, ETAG and OWNER are placeholders for resources that exist on the server.
 """
 
 import base64
@@ -64,10 +64,10 @@ DOCUMENTS: Mapping[str, str] = {
     "CompleteMultipartUpload": "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETAG>ETAG</ETAG></Part>"
     "</CompleteMultipartUpload>".replace("ETAG>", "ETag>"),
 }
-"""An XML body for each operation that has one."""
+"""A valid XML body for each S3 operation that has a body."""
 
 _TEXTS = ("", "1", "-1", "key", "a/b", "0" * 30, "x" * 1100, "é\u202e", "\0", "%", "&<>\"'", "true", "null", "url", "*")
-"""Values for any parameter or header."""
+"""Unusual values that are tried for any parameter or header."""
 
 _KNOWN = {
     "content-encoding": "gzip",
@@ -102,7 +102,7 @@ _KNOWN = {
     "x-amz-tagging": "a=1&b=2",
     "x-amz-tagging-directive": "REPLACE",
 }
-"""Valid values of parameters and headers."""
+"""A valid value for each known parameter and header."""
 
 _IAM_VALUES = {
     "AccessKeyId": "AKIAIOSFODNN7EXAMPLE",
@@ -165,7 +165,7 @@ _OPERATOR = (
 
 @dataclass(frozen=True, slots=True)
 class Example:
-    """A request. `login`: with what it is authenticated."""
+    """An HTTP request for the fuzzer to mutate. `login` selects how the request is authenticated."""
 
     method: str
     path: str
@@ -175,7 +175,7 @@ class Example:
     login: Login = "s3"
 
     def filled(self, words: Mapping[str, str]) -> "Example":
-        """The request with its placeholders replaced."""
+        """Return a copy of the request with each placeholder replaced by its value in `words`."""
 
         def fill(text: str) -> str:
             for word, value in words.items():
@@ -193,7 +193,7 @@ _SUPPORTED = [operation for operation in OPERATIONS if operation.support == "ful
 
 
 def random_example(random: Random, *, is_operator: bool) -> Example:
-    """A request of any operation of one port."""
+    """Return a request for a random operation of the object port, or of the operator port if `is_operator` is true."""
     chance = random.random()
     if chance < 0.65 and not is_operator:
         return s3_example(random, random.choice(_SUPPORTED if chance < 0.6 else OPERATIONS))
@@ -205,12 +205,13 @@ def random_example(random: Random, *, is_operator: bool) -> Example:
 
 
 def document_example(random: Random) -> Example:
-    """A request with an XML body."""
+    """Return a request for a random S3 operation that has an XML body."""
     return s3_example(random, BY_NAME[random.choice(list(DOCUMENTS))], most=0)
 
 
 def s3_example(random: Random, operation: Operation, most: int = 3) -> Example:
-    """A request of an S3 operation, with at most this many optional parameters and headers."""
+    """Return a request for an S3 operation, with at most `most` optional parameters and at most `most` optional
+    headers."""
     path = {"service": "/", "bucket": "/BUCKET", "object": "/BUCKET/KEY"}[operation.target]
     if operation.name in ("CreateBucket", "DeleteBucket"):
         path = "/spare"
@@ -250,7 +251,7 @@ def _iam_example(random: Random) -> Example:
 
 
 def form_fields(random: Random) -> dict[str, str]:
-    """The fields of an upload form, without policy and signature."""
+    """Return random fields for a browser upload form (S3 POST Object), without the policy and the signature."""
     fields = {"key": "new/${filename}", "acl": "private", "success_action_status": "201", "x-amz-meta-a": "b"}
     fields |= {"tagging": _TAGS, "content-type": "text/plain", "x-amz-checksum-crc32": "AAAAAA=="}
     kept = {name: value for name, value in fields.items() if name == "key" or random.random() < 0.5}
@@ -258,6 +259,6 @@ def form_fields(random: Random) -> dict[str, str]:
 
 
 def encoded_policy(bucket: str, fields: Mapping[str, str], expiration: str) -> str:
-    """The policy of an upload form that allows exactly these fields."""
+    """Return the base64-encoded policy of an upload form that allows exactly these fields."""
     conditions = [{"bucket": bucket}, *({name: value} for name, value in fields.items())]
     return base64.b64encode(json.dumps({"expiration": expiration, "conditions": conditions}).encode()).decode()

@@ -1,10 +1,10 @@
-"""Fuzzes the port between nodes: handshakes, frames, and the calls and transfers of members and of chunk daemons.
+"""Fuzzes the RPC protocol between nodes: handshakes, frames, and the calls and transfers of members and chunk daemons.
 
-A case is what one frame carries. Bodies are random values of each method's type, so commands and queries of all kinds
-reach the state machine; a part of them, of the frames and of the handshakes is damaged.
+Each test case is one frame. Bodies are random values of the method's request type, so commands and queries of all kinds
+reach the state machine. Some bodies, frames and handshakes are corrupted.
 
-Members trust each other: a member that sends a well-formed lie in Raft's messages, about its log or its term, can harm
-the others. So what only members and operators may send is always damaged.
+Members trust each other, so a well-formed Raft message with a false log or term can harm the other members. Messages
+that only members and operators may send are therefore always corrupted until they cannot be decoded.
 """
 
 import time
@@ -35,7 +35,7 @@ from metaraft.raft.membership import Change
 from metaraft.raft.messages import Message
 
 LONGEST_BYTES = 64 << 20
-"""Of a response."""
+"""The maximum size of a response frame."""
 
 _REMAINING_MS = (0, 1, 10_000, 10_000, 10_000, 30_000)
 _TOKENS = (
@@ -104,7 +104,7 @@ _CALLS = {
     "chunkd": tuple(_METHODS["chunkd"].keys() - {*_TRANSFERS["chunkd"]}),
 }
 _TRUSTED = (tuple[str, Message], messages.LeaderNote, messages.MemberReport, Change)
-"""What members believe each other."""
+"""The message types whose content members accept from each other without verification."""
 
 _TRANSFER_SHARE = {"metaraft": 0.01, "chunkd": 0.5}
 _SOUND_SHARE = 0.8
@@ -116,8 +116,11 @@ _CHUNK_BYTES = (1, 10, 5000, 70_000, 300_000)
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A frame to a node, with the raw data that follows it. `name`: as whom it is sent. `answered`: the id of a call
-    that must get a response, None for all else."""
+    """One fuzz input: a frame for a node, followed by its raw data.
+
+    `name` is the node name that the fuzzer claims as the sender. `answered` is the request id if the frame is a call
+    that must get a response, and None otherwise.
+    """
 
     node: MemberConfig | ChunkdConfig
     name: str
@@ -127,7 +130,7 @@ class Case:
 
 
 class FrameFuzzer:
-    """Connects to the members and chunk daemons of a configuration, on Unix sockets."""
+    """Generates RPC frames, and sends them over Unix sockets to the members and chunk daemons of a cluster."""
 
     def __init__(self, config: Config, seed: int) -> None:
         self._config = config
@@ -136,11 +139,14 @@ class FrameFuzzer:
         self._names = (*["api-1"] * 12, "steward-1", *others)
 
     async def prepare(self, number: int) -> None:
-        """Nothing is needed."""
+        """Do nothing, because frames need no resources on the server."""
 
     def case(self, number: int) -> Case:
-        """A frame. The cases of one connection are for one node, and all are calls or all transfers. What ends a
-        connection comes last."""
+        """Generate the frame with this case number.
+
+        The cases of one connection go to the same node, and are either all calls or all transfers. Frames that may
+        close the connection come last.
+        """
         connection, random = Random(self._seed << 40 | number // BATCH), Random(self._seed << 40 | 1 << 39 | number)
         nodes: tuple[MemberConfig | ChunkdConfig, ...] = (*self._config.member * 3, *self._config.chunkd)
         node = connection.choice(nodes)
@@ -171,7 +177,7 @@ class FrameFuzzer:
         return Case(node, name, is_transfer, frame, None if is_last or is_transfer else request_id)
 
     def _body(self, random: Random, kind: Any, node: MemberConfig | ChunkdConfig) -> tuple[bytes, list[bytes]]:
-        """The body of a frame, and the raw data that follow it."""
+        """Generate a random frame body of the type `kind`, and the pieces of raw data that follow the frame."""
         if kind is None:
             return b"", []
         value = Values(random).of(kind)
@@ -191,7 +197,8 @@ class FrameFuzzer:
             chunk_id, hashes = name_chunk(content)
             known = {"chunk_id": chunk_id, "hashes": hashes, "length": len(content), "ids": (chunk_id,), "offset": 0}
             known["disk_id"] = bytes.fromhex(node.disk_id)
-            known["bytes_max"] = random.choice((0, 1 << 40))  # a full disk would refuse all puts
+            # 0 or 1 TiB, because a small capacity would make the disk refuse all puts.
+            known["bytes_max"] = random.choice((0, 1 << 40))
             fields = {name: known[name] for name in value.__struct_fields__ if name in known}
             value = msgspec.structs.replace(value, **fields)
             if isinstance(value, chunk_messages.PutRequest):
@@ -199,7 +206,8 @@ class FrameFuzzer:
         return encode(value), []
 
     async def send(self, cases: Sequence[Case]) -> Sent:
-        """Send cases on one connection: first what must be answered, then what may end the connection."""
+        """Send cases on one connection: first the calls that must get a response, then the frames that may close the
+        connection."""
         sent, first = Sent(), cases[0]
         random = Random(first.frame)
         calls = {case.answered for case in cases if case.answered is not None}
@@ -222,7 +230,7 @@ class FrameFuzzer:
         except* (OSError, trio.BrokenResourceError):
             sent.responses["connection closed"] += 1
         except* trio.TooSlowError:
-            sent.fault = f"{first.node.name} did not answer within {ANSWER_S:g} s"
+            sent.fault = f"{first.node.name} did not respond within {ANSWER_S:g} s"
         return sent
 
     def _hello(self, random: Random, case: Case) -> bytes:
@@ -234,11 +242,11 @@ class FrameFuzzer:
         return frames.encode(Kind.HELLO, body=hello)
 
     def smaller(self, case: Case) -> Iterator[Case]:
-        """Nothing: a shorter frame is another one."""
+        """Yield no smaller cases, because shortening a frame would turn it into a different frame."""
         yield from ()
 
     def show(self, case: Case) -> str:
-        """Node, sender and frame."""
+        """Describe a case by its target node, its sender and the frame in hex."""
         return f"to {case.node.name} from {case.name!r}: {case.frame.hex()}"
 
 
@@ -249,9 +257,11 @@ async def _receive(
     parser, tail = FrameParser(LONGEST_BYTES), b""
     try:
         async for data in stream:
-            if is_transfer:  # raw data between the frames: only errors can be found
+            if is_transfer:  # transfers mix raw data with frames, so only search for error codes
                 tail = tail[-100:] + data
-                sent.fault = sent.fault or ("a transfer had an InternalError" if b"InternalError" in tail else "")
+                sent.fault = sent.fault or (
+                    "the server responded to a transfer with InternalError" if b"InternalError" in tail else ""
+                )
                 continue
             for frame in parser.feed(data):
                 calls.discard(frame.request_id)
@@ -265,13 +275,13 @@ async def _receive(
             if not calls:
                 answered.set()
     except FrameError as error:
-        sent.fault = f"the response is no frame: {error}"
+        sent.fault = f"the response is not a valid frame: {error}"
     finally:
         answered.set()
 
 
 def _unreadable(random: Random, body: bytes, kind: Any) -> bytes:
-    """A body that cannot be decoded."""
+    """Mutate `body` until it cannot be decoded as the type `kind`, and return the result."""
     while True:
         body = damage(random, body, _TOKENS)
         try:

@@ -1,10 +1,11 @@
-"""Damages one of MinIO's files at a time, and reads the drives as an import does. These are faults:
+"""Corrupts one of MinIO's files at a time, and reads the drives as an import does.
 
-* an error that is no TrilithError
-* another result than before, if the file is damaged on only one of several drives
-* other content than before, or a version that is gone without a report, unless the damage is forged
+The following count as failures:
+* An exception that is not a TrilithError.
+* A changed result, if the file is corrupt on only one of several drives.
+* Changed content, or a version that disappears without a report, unless the corruption is forged.
 
-Forged damage has a matching checksum, or is in metadata that has no checksum. So it reaches the parsers.
+Forged corruption has a matching checksum, or is in metadata that has no checksum, so it reaches the parsers.
 """
 
 import contextlib
@@ -69,7 +70,7 @@ _VALUES: tuple[object, ...] = (
 
 
 class Case(NamedTuple):
-    """The new content of a file below the drives, by the number of the drive."""
+    """One fuzz input: the path of a file relative to the drives, and its corrupt content by drive number."""
 
     path: str
     contents: dict[int, bytes]
@@ -77,7 +78,10 @@ class Case(NamedTuple):
 
 
 class DriveFuzzer:
-    """Changes the files in `folders`, and restores them after each case. It is its own `Servers`."""
+    """Corrupts MinIO's files in `folders`, and restores them after each case.
+
+    It also implements the `Servers` protocol, because the code under test runs in this process.
+    """
 
     def __init__(self, folders: Sequence[Path], variables: Mapping[str, str], seed: int) -> None:
         self._folders, self._variables, self._seed = folders, variables, seed
@@ -86,18 +90,18 @@ class DriveFuzzer:
         self._expected = {subject: self._read(*subject) for subject in {*self._subjects.values()}}
 
     def faults(self) -> list[str]:
-        """`send` finds all faults."""
+        """Return no failures, because `send` already detects all of them."""
         return []
 
     def memory(self) -> dict[str, int]:
-        """The peak of this process."""
-        return {"the reader": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB}
+        """Return the peak memory of this process."""
+        return {"the fuzzer process": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * KIB}
 
     async def prepare(self, number: int) -> None:
-        """The cases need nothing."""
+        """Do nothing, because the cases need no preparation."""
 
     def case(self, number: int) -> Case:
-        """The same damage on one drive or on all."""
+        """Generate a case that corrupts one file in the same way on one drive or on all drives."""
         random = Random(f"{self._seed} {number}")
         path, seed, is_forged = random.choice(self._paths), random.random(), random.random() < 0.5
         holders = [at for at, folder in enumerate(self._folders) if (folder / path).exists()]
@@ -108,24 +112,24 @@ class DriveFuzzer:
         return Case(path, contents, is_forged or (path.startswith(SYSTEM) and not path.endswith("xl.meta")))
 
     async def send(self, cases: Sequence[Case]) -> Sent:
-        """Read what each damaged file belongs to."""
+        """Apply each case, and read the object or the settings that the corrupt file belongs to."""
         sent = Sent()
         for case in cases:
             await trio.lowlevel.checkpoint()
             try:
                 with self._applied(case):
                     sent.responses[self._judge(case)] += 1
-            except Exception:  # noqa: BLE001 - each error is a finding
+            except Exception:  # noqa: BLE001 - any exception is a failure to report
                 sent.fault = traceback.format_exc()
         return sent
 
     def smaller(self, case: Case) -> Iterator[Case]:
-        """The case on fewer drives."""
+        """Yield variants of the case that each leave one more drive intact."""
         for at in case.contents:
             yield case._replace(contents={other: raw for other, raw in case.contents.items() if other != at})
 
     def show(self, case: Case) -> str:
-        """The file and its contents."""
+        """Describe a case by the file's path and its corrupt contents."""
         return repr(case)
 
     def _judge(self, case: Case) -> str:
@@ -133,8 +137,10 @@ class DriveFuzzer:
         if (found := self._read(*subject)) == self._expected[subject]:
             return "equal"
         if not case.is_forged:
-            assert len(case.contents) > 1 or len(self._folders) == 1, "the other drives have not made up for the damage"
-            assert found is None, "the damage has changed the result without a report"
+            assert len(case.contents) > 1 or len(self._folders) == 1, (
+                "corruption on a single drive changed the result, although the other drives are intact"
+            )
+            assert found is None, "the corruption changed the result without being reported"
         return "reported" if found is None else "changed"
 
     @contextlib.contextmanager
@@ -147,7 +153,10 @@ class DriveFuzzer:
             yield
 
     def _read(self, bucket: str, key: str) -> object:
-        """A key, the settings of a bucket, or a part of `.minio.sys`. None means that damage is reported."""
+        """Read an object's versions, a bucket's settings, or a part of `.minio.sys`, as an import would.
+
+        Returns None if the reader reports corruption.
+        """
         with contextlib.suppress(TrilithError):
             client = DriveClient(volume := Volume(self._folders, self._variables))
             if (bucket, key) == (SYSTEM, "users"):
@@ -162,7 +171,10 @@ class DriveFuzzer:
 
 
 def verified_md5(client: DriveClient, bucket: str, version: Version) -> str | None:
-    """The MD5 of the content that an import would accept; None for a delete marker. Raises Corrupt."""
+    """Return the MD5 of the content that an import would accept for a version, or None for a delete marker.
+
+    Raises Corrupt if the version is unreadable or its content does not match its ETag.
+    """
     if version.damage:
         raise Corrupt("Unreadable", version.damage)
     path, which = path_of(bucket, version.key), {"versionId": version.version_id}
@@ -183,7 +195,7 @@ def verified_md5(client: DriveClient, bucket: str, version: Version) -> str | No
 
 
 def _subjects(volume: Volume, folder: Path) -> Iterator[tuple[str, tuple[str, str]]]:
-    """The files on one drive, each with the arguments of `DriveFuzzer._read` that read it."""
+    """Yield each file to fuzz on one drive, with the bucket and key for which `DriveFuzzer._read` reads that file."""
     places = {f"{SYSTEM}/{name}": (SYSTEM, "") for name in ("format.json", "pool.bin", "config/config.json")}
     places[f"{SYSTEM}/config/iam"] = SYSTEM, "users"
     for bucket in volume.buckets():
@@ -199,14 +211,17 @@ def _subjects(volume: Volume, folder: Path) -> Iterator[tuple[str, tuple[str, st
 
 
 def unpack_xl_meta(raw: bytes) -> tuple[list[Any], bytes]:
-    """The three numbers and then the header and body of each version, and the inline data. For up to 127 versions."""
+    """Decode a MinIO `xl.meta` file with up to 127 versions.
+
+    Returns a list with its three leading numbers followed by the header and body of each version, and the inline data.
+    """
     end = 13 + int.from_bytes(raw[9:13])
     items = msgspec.msgpack.decode(b"\xdc" + (3 + 2 * raw[15]).to_bytes(2) + raw[13:end])
     return [*items[:3], *map(msgspec.msgpack.decode, items[3:])], raw[end + 5 :]
 
 
 def pack_xl_meta(items: list[Any], inline: bytes) -> bytes:
-    """The reverse of `unpack_xl_meta`, with a matching checksum."""
+    """Encode a MinIO `xl.meta` file with a valid checksum. This is the inverse of `unpack_xl_meta`."""
     encode = msgspec.msgpack.encode
     raw = b"".join(map(encode, [*items[:3], *map(encode, items[3:])]))
     return b"XL2 \1\0\3\0\xc6" + len(raw).to_bytes(4) + raw + b"\xce" + xxh64_intdigest(raw).to_bytes(8)[4:] + inline
@@ -225,7 +240,7 @@ def _forged(random: Random, raw: bytes) -> bytes:
 
 
 def _changed(random: Random, value: Any) -> Any:
-    """A value with one change, mostly deep inside it."""
+    """Return a copy of a decoded value with one random change, usually in a deeply nested element."""
     if value and isinstance(value, (dict, list)) and random.random() < 0.95:
         places = sorted(value) if isinstance(value, dict) else range(len(value))
         weights = [8 if isinstance(value[place], dict) else 1 for place in places]

@@ -1,7 +1,7 @@
-"""Fuzzes the object port and the operator port with HTTP requests of all dialects.
+"""Fuzzes the object port and the operator port with HTTP requests for all APIs.
 
-A valid request is damaged before it is signed, so that most get past the authentication; a part is damaged afterwards.
-Several are sent at once on one connection.
+A valid request is mutated before it is signed, so that most requests pass authentication. Some requests are also
+mutated after signing. Several requests are pipelined on one connection.
 """
 
 import hashlib
@@ -27,7 +27,8 @@ from chaos.harness.http_client import Connection
 from cluster.errors import Refused
 
 INTENDED = frozenset({("501", "NotImplemented"), ("501", ""), ("503", "SlowDown")})
-"""Status and code of responses above 499 that are no fault. The response to a HEAD has no code."""
+"""The 5xx responses that are expected and do not count as failures, as pairs of status and error code. A response to
+HEAD has no error code."""
 
 _TOKENS = (
     *(b"\r\n", b"\n", b"\0", b"%00", b"%", b"%ff%fe", b"\xff", b"\xc3", b" ", b"/", b"//", b"/../", b"?", b"&", b"="),
@@ -38,7 +39,8 @@ _TOKENS = (
     *(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
 )
 _RACE = b"has just been"
-"""In the message of a 503 because another request has changed or deleted the same thing: intended too."""
+"""A text in the message of a 503 that results from a concurrent change or deletion of the same resource. Such a 503 is
+expected too."""
 
 _VISIBLE = bytes(range(0x21, 0x7F))
 _LINE_ENDS = re.compile(rb"[\0-\x08\n-\x1f\x7f]")
@@ -54,9 +56,12 @@ _STREAMED = (CHUNKED, CHUNKED_WITH_TRAILER, UNSIGNED_CHUNKED)
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """A request that is signed when it is sent. `payload`: the value of x-amz-content-sha256, or empty for the hash.
-    `chunk_bytes`: the size of its chunks, 0 for a Content-Length. `late_damage`: the seed of the damage after the
-    signature, None for none."""
+    """One fuzz input: an HTTP request that is signed when it is sent.
+
+    * `payload` is the value of x-amz-content-sha256, or empty to use the body's hash.
+    * `chunk_bytes` is the chunk size for chunked transfer encoding, or 0 to send a Content-Length.
+    * `late_damage` is the seed for mutating the request after signing, or None to skip that step.
+    """
 
     example: Example
     is_operator: bool
@@ -66,7 +71,10 @@ class Case:
 
 
 class RequestFuzzer:
-    """Sends requests to both ports of an API process. `documents`: only S3 requests with XML bodies."""
+    """Generates HTTP requests, and sends them to both ports of an API process.
+
+    With `documents`, it generates only S3 requests with XML bodies.
+    """
 
     def __init__(self, ports: Access, operator: Access, seed: int, *, documents: bool = False) -> None:
         self._ports = {False: ports, True: operator}
@@ -75,23 +83,27 @@ class RequestFuzzer:
         self._words: dict[str, str] = {}
 
     async def prepare(self, number: int) -> None:
-        """Create a bucket with an object and an upload, so that earlier cases have not changed them."""
+        """Create a new bucket with an object and a multipart upload, so that the next cases have resources that no
+        earlier case changed."""
         bucket = f"fuzz-{self._seed}-{number}"
         client = Connection(self._ports[False], s3=True)
         await client.request("PUT", f"/{bucket}")
         etag = (await client.request("PUT", f"/{bucket}/key", body=b"content")).headers["etag"]
         created = _UPLOAD.search((await client.request("POST", f"/{bucket}/key?uploads=")).body)
-        assert created is not None, "no upload was created"
+        assert created is not None, "the response to CreateMultipartUpload has no UploadId"
         upload = created[1].decode()
         await client.request("PUT", f"/{bucket}/key?partNumber=1&uploadId={upload}", body=b"content")
         owner = _OWNER.search((await client.request("GET", "/")).body)
-        assert owner is not None, "the list of buckets has no owner"
+        assert owner is not None, "the response to ListBuckets has no owner ID"
         client.close_nowait()
         self._words = {"BUCKET": bucket, "KEY": "key", "UPLOAD": upload, "ETAG": etag.replace('"', "")}
         self._words["OWNER"] = owner[1].decode()
 
     def case(self, number: int) -> Case:
-        """A request. Those of one connection are for one port, and the last may end it."""
+        """Generate the request with this case number.
+
+        The requests of one connection go to the same port, and only the last two may close the connection.
+        """
         connection, random = Random(self._seed << 40 | number // BATCH), Random(self._seed << 40 | 1 << 39 | number)
         if self._documents:
             example = document_example(random).filled(self._words)
@@ -113,7 +125,7 @@ class RequestFuzzer:
         )
 
     def _form(self, random: Random) -> Example:
-        """An upload form whose fields are damaged before the policy is signed."""
+        """Generate a browser upload form (S3 POST Object) whose fields are mutated before the policy is signed."""
         fields = form_fields(random)
         name = random.choice(list(fields))
         if random.random() < 0.5:
@@ -136,8 +148,10 @@ class RequestFuzzer:
         return Example("POST", f"/{self._words['BUCKET']}", "", headers, data, "none")
 
     async def send(self, cases: Sequence[Case]) -> Sent:
-        """Send all at once, and read the responses. What follows a response that closes the connection is sent on
-        another one."""
+        """Pipeline all cases on one connection, and read the responses.
+
+        If the server closes the connection early, the remaining cases are sent on a new connection.
+        """
         sent, left = Sent(), list(cases)
         while left and not sent.fault:
             served = await self._converse(left, sent)
@@ -147,7 +161,7 @@ class RequestFuzzer:
         return sent
 
     async def _converse(self, cases: list[Case], sent: Sent) -> int:
-        """The number of responses on one connection."""
+        """Send the cases on one new connection, record the responses in `sent`, and return the number of responses."""
         access = self._ports[cases[0].is_operator]
         url = urlsplit(access.endpoint)
         random = Random(len(cases))
@@ -166,9 +180,9 @@ class RequestFuzzer:
                         await answered.wait()
                     await stream.send_eof()
         except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            pass  # it was closed before all was sent
+            pass  # the server closed the connection before all requests were sent
         except* trio.TooSlowError:
-            sent.fault = f"no response within {ANSWER_S:g} s, after {bytes(received[-300:])!r}"
+            sent.fault = f"no response within {ANSWER_S:g} s; the last bytes received were {bytes(received[-300:])!r}"
         found = [(match.start(), match[1].decode()) for match in _STATUS.finditer(received)]
         for place, (start, status) in enumerate(found):
             stop = found[place + 1][0] if place + 1 < len(found) else len(received)
@@ -176,11 +190,13 @@ class RequestFuzzer:
             name = (code[1] or code[2]).decode() if code else ""
             sent.responses[status] += 1
             if status >= "500" and (status, name) not in INTENDED and received.find(_RACE, start, stop) < 0:
-                sent.fault = f"response {place + 1}: {bytes(received[start:stop])[:1000]!r}"
+                sent.fault = (
+                    f"response {place + 1} is an unexpected server error: {bytes(received[start:stop])[:1000]!r}"
+                )
         return len(found)
 
     def encoded(self, case: Case) -> bytes:
-        """The request as it is sent, signed now."""
+        """Sign the request with the current time, and return the bytes to send."""
         example, access = case.example, self._ports[case.is_operator]
         target = _raw(example.path) + (b"?" + _raw(example.query) if example.query else b"")
         path, _, query = target.partition(b"?")
@@ -218,7 +234,7 @@ class RequestFuzzer:
         return data if case.late_damage is None else damage(Random(case.late_damage), data, _TOKENS)
 
     def smaller(self, case: Case) -> Iterator[Case]:
-        """Cases with a part left out."""
+        """Yield simpler variants of the case, each without a part of its body, headers, query or chunked encoding."""
         example = case.example
         for body in shorter(example.body):
             yield replace(case, example=replace(example, body=body))
@@ -231,12 +247,12 @@ class RequestFuzzer:
             yield replace(case, payload="", chunk_bytes=0)
 
     def show(self, case: Case) -> str:
-        """Port and bytes."""
+        """Describe a case by its target port and the bytes of the request."""
         return f"to the {'operator' if case.is_operator else 'object'} port: {self.encoded(case)!r}"
 
 
 async def _receive(stream: trio.SocketStream, received: bytearray, count: int, answered: trio.Event) -> None:
-    """Receive until the server closes the connection. `answered` is set after this many responses."""
+    """Receive into `received` until the server closes the connection. Set `answered` after `count` responses."""
     try:
         async for data in stream:
             received += data
@@ -247,7 +263,7 @@ async def _receive(stream: trio.SocketStream, received: bytearray, count: int, a
 
 
 def _damaged(random: Random, example: Example) -> Example:
-    """The request with one or two parts damaged, and mostly still valid HTTP."""
+    """Return a copy of the request with one or two parts mutated. The result is usually still valid HTTP."""
 
     def changed(text: str) -> bytes:
         return damage(random, _raw(text), _TOKENS)
@@ -274,7 +290,7 @@ def _damaged(random: Random, example: Example) -> Example:
 
 
 def _damaged_document(random: Random, body: bytes) -> bytes:
-    """The body of a request; if it is XML, often still well-formed, with other elements or texts."""
+    """Mutate a request body. An XML body often stays well-formed, but gets different elements or text."""
     leaves = list(_LEAF.finditer(body))
     if not leaves or random.random() < 0.3:
         return damage(random, body, _TOKENS)
@@ -300,7 +316,7 @@ def _text(data: bytes) -> str:
 
 
 def _parsed(headers: Sequence[tuple[bytes, bytes]]) -> dict[str, str]:
-    """The headers as the server reads them; none if it refuses them."""
+    """Parse headers as the server does. Return an empty dict if the server would reject them."""
     try:
         return parse_headers((name.lower(), value.strip(b" \t")) for name, value in headers)
     except Refused:

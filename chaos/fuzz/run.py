@@ -1,4 +1,5 @@
-"""Sends cases to running servers, watches the servers, and finds the smallest input that shows a fault."""
+"""Runs a fuzzer: sends test cases to running servers, monitors the servers, and shrinks a failing input to the smallest
+that still fails."""
 
 import time
 from collections import Counter
@@ -13,78 +14,81 @@ from cluster.limits import KIB, MIB
 from cluster.text import counted
 
 WARM_SHARE = 0.25
-"""Share of the cases until caches are full: memory is measured from there."""
+"""The share of the cases that count as warm-up, during which caches fill. Memory growth is measured after them."""
 
 DEADLINE_S = 60.0
-"""The servers' deadline for metadata, so that a busy machine causes no 503."""
+"""The servers' deadline for metadata requests. It is long, so that a busy machine causes no 503."""
 
 ANSWER_S = 2 * DEADLINE_S
-"""A server that does not answer for this long hangs."""
+"""The time without a response after which a server counts as hung."""
 
 _SAMPLES = 200
 _SHRINK_S = 600.0
-"""How long the smallest input is searched for: each attempt with one that hangs a server takes ANSWER_S."""
+"""The time limit for shrinking a failing input. It is long, because each attempt that hangs a server takes
+`ANSWER_S`."""
 
 _SHOWN_MAX = 4000
 
 
 class Servers(Protocol):
-    """The servers under test."""
+    """The interface through which a fuzz run monitors the servers under test."""
 
     def faults(self) -> list[str]:
-        """What no input may cause, since the last call: the end of a process, a critical log entry, a traceback."""
+        """Return the server failures since the last call: process exits, critical log entries and tracebacks."""
 
     def memory(self) -> dict[str, int]:
-        """Bytes of private memory, by process."""
+        """Return the private memory in bytes of each server process, by name."""
 
 
 @dataclass
 class Sent:
-    """The responses to some cases, by kind. `fault`: what was wrong, or empty."""
+    """The outcome of sending a batch of cases: the number of responses of each kind, and a description of the failure
+    in `fault`, if any."""
 
     responses: Counter[str] = field(default_factory=Counter)
     fault: str = ""
 
 
 class Fuzzer[C](Protocol):
-    """A protocol: makes cases and sends them."""
+    """The interface of a fuzzer, which generates test cases of the type `C` and sends them."""
 
     async def prepare(self, number: int) -> None:
-        """Called before case `number`, which is a multiple of `PREPARE_EVERY`: create what the cases refer to."""
+        """Create the resources that the next cases refer to. Called before each case whose `number` is a multiple of
+        `PREPARE_EVERY`."""
 
     def case(self, number: int) -> C:
-        """The case of this number; the same for the same seed."""
+        """Generate the test case with this number. The same seed and number always produce the same case."""
 
     async def send(self, cases: Sequence[C]) -> Sent:
         """Send cases on one connection, and wait for the responses."""
 
     def smaller(self, case: C) -> Iterator[C]:
-        """Simpler cases, the simplest first."""
+        """Yield simpler variants of a failing case, the simplest first."""
 
     def show(self, case: C) -> str:
-        """The input, so that it can be sent again."""
+        """Describe a case in enough detail that it can be sent again."""
 
 
 PREPARE_EVERY = 1000
 BATCH = 20
-"""Cases on one connection."""
+"""The number of cases that are sent on one connection."""
 
 
 @dataclass
 class Report:
-    """The result of a run."""
+    """The result of a fuzz run: responses, memory samples, and the first failure with its smallest input."""
 
     cases: int
     seed: int
     seconds: float = 0.0
     responses: Counter[str] = field(default_factory=Counter)
     memory: dict[str, list[tuple[int, int]]] = field(default_factory=dict)
-    """By process: pairs of cases and bytes."""
+    """The memory samples of each process, as pairs of the number of cases sent and the bytes in use."""
     fault: str = ""
     smallest: list[str] = field(default_factory=list)
 
     def text(self) -> str:
-        """The result for people."""
+        """Format the result as human-readable text."""
         responses = ", ".join(f"{name} {count:,}" for name, count in sorted(self.responses.items()))
         cases = counted(self.cases, "case")
         lines = [
@@ -103,7 +107,7 @@ class Report:
         return "\n".join(lines)
 
     def slope(self, name: str) -> float:
-        """Growth of a process in bytes per case, once it is warm."""
+        """Return the memory growth of the named process in bytes per case, after the warm-up."""
         samples = [sample for sample in self.memory[name] if sample[0] >= WARM_SHARE * self.cases]
         return linear_regression(*zip(*samples, strict=True)).slope if len(dict(samples)) > 1 else 0.0
 
@@ -117,7 +121,7 @@ async def run[C](
     connections: int = 1,
     say: Callable[[str], object] = lambda _text: None,
 ) -> Report:
-    """Send the cases, until one shows a fault. `say` gets the progress."""
+    """Send up to `cases` test cases, stopping at the first failure, and return the report. `say` prints progress."""
     report = Report(cases, seed)
     numbers = iter(range(0, cases, BATCH))
     latest: dict[int, list[C]] = {}
@@ -156,7 +160,7 @@ async def run[C](
     measure()
     if report.fault:
         report.cases = done
-        say(f"fault after {counted(done, 'case')}: {report.fault}")
+        say(f"found a failure after {counted(done, 'case')}: {report.fault}")
         batches = [latest.pop(found_by), *latest.values()]
         smallest = await _smallest(fuzzer, servers, batches)
         report.smallest = [fuzzer.show(case)[:_SHOWN_MAX] for case in smallest]
@@ -164,7 +168,10 @@ async def run[C](
 
 
 async def _smallest[C](fuzzer: Fuzzer[C], servers: Servers, batches: list[list[C]]) -> list[C]:
-    """The fewest and smallest cases found within a time that show a fault again; the first batch, if none does."""
+    """Shrink a failure to the fewest and smallest cases that still reproduce it, within a time limit.
+
+    Returns the first batch if no batch reproduces the failure.
+    """
     smallest = batches[0]
 
     async def fails(cases: Sequence[C]) -> bool:
@@ -192,7 +199,8 @@ async def _smallest[C](fuzzer: Fuzzer[C], servers: Servers, batches: list[list[C
 async def _fails_smaller[C](
     fuzzer: Fuzzer[C], cases: list[C], place: int, fails: Callable[[Sequence[C]], Awaitable[bool]]
 ) -> bool:
-    """Whether a fault is still shown with a smaller case in one place."""
+    """Return whether the failure still occurs when the case at index `place` is replaced by one of its simpler
+    variants."""
     for smaller in fuzzer.smaller(cases[place]):
         if await fails([*cases[:place], smaller, *cases[place + 1 :]]):
             return True

@@ -1,4 +1,4 @@
-"""The processes under test: their ends, logs and memory."""
+"""Starts the server processes of a fuzz run, and monitors their exits, logs and memory."""
 
 import json
 
@@ -6,7 +6,7 @@ from chaos.harness.processes import Roles, private_bytes
 
 
 class RoleServers:
-    """Some roles of a cluster, each a process. One that has ended is reported and started again."""
+    """Runs and monitors some nodes of a cluster, each as a process. A process that exits is reported and restarted."""
 
     def __init__(self, roles: Roles, names: list[str]) -> None:
         self._roles = roles
@@ -21,19 +21,20 @@ class RoleServers:
             self._roles.wait_ready(name)
 
     def faults(self) -> list[str]:
-        """What no input may cause, since the last call."""
+        """Return the process exits, critical log entries and tracebacks since the last call, and restart exited
+        processes."""
         found = []
         for name in self._names:
             found += self._logged(name)
             code = self._roles.processes[name].poll()
             if code is not None:
-                found.append(f"{name} exited with {code}: {self._roles.log_file(name).read_text()[-2000:]}")
+                found.append(f"{name} exited with code {code}: {self._roles.log_file(name).read_text()[-2000:]}")
                 self._roles.start(name)
                 self._read[name] = 0
         return found
 
     def memory(self) -> dict[str, int]:
-        """Private bytes of each process: without the mapped database (proc(5), statm)."""
+        """Return the private memory in bytes of each process, which excludes the mapped database (statm in proc(5))."""
         return {name: private_bytes(self._roles.processes[name].pid) for name in self._names}
 
     def _logged(self, name: str) -> list[str]:
@@ -47,7 +48,7 @@ class RoleServers:
 
 def _is_fault(line: str) -> bool:
     if not line.startswith("{"):
-        return bool(line)  # a traceback, or the message of a library
+        return bool(line)  # output that is not JSON is a traceback or a message from a library
     if '"critical"' not in line and '"exception"' not in line:
         return False
     entry = json.loads(line)

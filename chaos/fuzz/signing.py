@@ -1,6 +1,7 @@
-"""Signs fuzzed requests, so that they reach what is behind the authentication.
+"""Signs fuzzed requests with SigV4, so that they pass authentication and reach the handlers.
 
-The canonical form is the product's: a client has no way to sign a damaged path as the server will read it.
+It uses the product's own canonicalization, because an independent client could not predict how the server canonicalizes
+a corrupt path.
 """
 
 import hashlib
@@ -28,7 +29,7 @@ _key = lru_cache(signing_key)
 
 
 class Signature:
-    """Signs one request, now, for the service `s3`, `iam` or `sts`."""
+    """Signs one request with the current time, for the service `s3`, `iam` or `sts`."""
 
     def __init__(self, access: Access, service: str) -> None:
         now = time.time()
@@ -39,7 +40,7 @@ class Signature:
         self._last = ""
 
     def authorization(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str], payload: str) -> str:
-        """The Authorization header, which covers all the headers."""
+        """Return the value of the Authorization header, with all of `headers` signed."""
         names = sorted(headers)
         canonical = (
             f"{method}\n{canonical_paths(path)[0]}\n{canonical_queries(query)[0]}\n"
@@ -49,11 +50,14 @@ class Signature:
         return f"{ALGORITHM} Credential={self.credential}, SignedHeaders={';'.join(names)}, Signature={self._last}"
 
     def text(self, text: str) -> str:
-        """The signature of a text, such as the policy of a form."""
+        """Return the signature of a string, such as the policy of an upload form."""
         return signature(self._key, text)
 
     def chunked(self, body: bytes, payload: str, size: int, trailer: str) -> bytes:
-        """The body in aws-chunked framing, in chunks of `size` bytes, after the Authorization header was made."""
+        """Encode `body` in aws-chunked framing, in chunks of `size` bytes.
+
+        Call `authorization` first, because the chunk signatures are chained to the request's signature.
+        """
         found = bytearray()
         for start in (*range(0, len(body), size), len(body)):
             chunk = body[start : start + size]

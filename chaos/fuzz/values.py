@@ -1,4 +1,4 @@
-"""Random values of the types in which nodes encode their messages, so that every command and query is covered."""
+"""Generates random values of the message types that nodes exchange, so that fuzzing covers every command and query."""
 
 from collections.abc import Sequence
 from functools import cache
@@ -22,7 +22,8 @@ _NAMED: dict[str, Sequence[Any]] = {
     "name": ("bucket", "amy"),
     "user": ("amy",),
 }
-"""Values of fields with these names, so that commands refer to the same few things."""
+"""The preferred values for string fields with these names, so that random commands refer to the same few buckets, keys
+and users."""
 
 _IDS = tuple(bytes([number]) * 32 for number in range(4))
 _LENGTHS = (0, 1, 1, 2, 3)
@@ -35,13 +36,13 @@ _SIMPLE: dict[type[inspect.Type], Sequence[Any]] = {
 
 
 class Values:
-    """Random values. A nested value ends at some depth."""
+    """Generates random values of `msgspec` types, with a limit on the nesting depth."""
 
     def __init__(self, random: Random) -> None:
         self._random = random
 
     def of(self, kind: Any) -> Any:
-        """A value of a type, which `msgspec` encodes as that type."""
+        """Return a random value that `msgspec` encodes as the type `kind`."""
         return self._value(_known(kind), 0)
 
     def _value(self, kind: inspect.Type, depth: int) -> Any:

@@ -1,1 +1,1 @@
-"""Test clusters: processes, proxies, clocks and clients."""
+"""Tools for running test clusters: processes, network proxies, adjustable clocks and clients."""
