@@ -1,4 +1,4 @@
-"""Chromium as a user of the console: fills in forms by their labels, and notes every error of the pages."""
+"""Chromium as a user of the console: fills in forms by their labels, and records every error of the pages."""
 
 import json
 import urllib.request

@@ -21,8 +21,8 @@ def add_an_edge(visitor: Visitor) -> None:
 
     visitor.go("settings/default")
     visitor.press("Change the caching")
-    visitor.field("Cache-Control of public objects that have none").fill("max-age=60")
+    visitor.field("Default Cache-Control for public objects").fill("max-age=60")
     visitor.page.locator("[name=edge_responses]").check()
     visitor.finish("Caching", "Save")
     visitor.press("Purge the edges")
-    visitor.see("Edges drop the responses")
+    visitor.see("Edges are purging their cached responses")

@@ -36,7 +36,7 @@ def make_an_inventory(visitor: Visitor) -> None:
     visitor.page.locator("dialog[open] select").select_option(label="On request")
     visitor.audit()
     visitor.finish("Add an inventory", "Add")
-    visitor.press("Make a report now")
+    visitor.press("Create a report now")
     visitor.see("has 2 objects")
     visitor.check_width()
     visitor.audit()

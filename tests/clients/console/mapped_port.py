@@ -39,7 +39,7 @@ def main(url: str) -> None:
         visitor = signed_in(browser, url)
         use_objects(visitor)
         visitor.go("overview")
-        visitor.see("does not reach the store at this address")
+        visitor.see("cannot reach the object port at this address")
 
 
 if __name__ == "__main__":

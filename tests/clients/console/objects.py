@@ -106,7 +106,7 @@ def change_objects(visitor: Visitor, folder: Path) -> None:
     page = visitor.page
     visitor.go("buckets/pictures/")
     choose(page, written(folder, "note.txt", b"second draft"))
-    visitor.see("There is a file with this name")
+    visitor.see("An object with this name already exists")
     visitor.press("Replace")
     page.locator(".uploads li.done").get_by_text("note.txt").first.wait_for()
     visitor.press("note.txt", "link")
@@ -164,7 +164,7 @@ def resume_upload(visitor: Visitor, file: Path) -> None:
     visitor.see("Trying again")
     visitor.set_offline(False)
     page.reload()
-    visitor.see("Stopped uploads")
+    visitor.see("Interrupted uploads")
     stored, total = set(sent), -(-file.stat().st_size // (16 << 20))
     assert 2 <= len(stored) <= total
     sent.clear()
@@ -203,7 +203,7 @@ def look_at_encrypted(visitor: Visitor) -> None:
     assert download.value.path().read_bytes() == b"a secret"
     visitor.finish("kms.txt", "Close")
     visitor.press("Download own.txt")
-    visitor.see("only that client can read it")
+    visitor.see("the console cannot read it")
     visitor.press("own.txt", "link")
     visitor.see("SSE-C")
     assert page.get_by_role("button", name="Share", exact=True).is_disabled()

@@ -59,7 +59,7 @@ def rename_objects(visitor: Visitor) -> None:
     before = visitor.call("GET", f"{OBJECTS}/cold?metadata")
     page.reload()
     rename(visitor, "cold", "a.txt")
-    visitor.see("Another object has the new name.")
+    visitor.see("An object with the new name already exists.")
     visitor.audit()
     visitor.field("New name").fill("docs/é?#")
     visitor.finish("Rename", "Rename")
@@ -76,7 +76,7 @@ def rename_objects(visitor: Visitor) -> None:
 
     page.route("**/_trilith/transactions", upload_first)
     rename(visitor, "c.txt", "d.txt")
-    visitor.see("c.txt is renamed to d.txt.")
+    visitor.see("c.txt was renamed to d.txt.")
     page.unroute("**/_trilith/transactions")
     assert (keys(visitor, "c.txt"), visitor.call("GET", f"{OBJECTS}/d.txt?metadata")["size"]) == ([], 5)
 
@@ -85,17 +85,17 @@ def rename_objects(visitor: Visitor) -> None:
     visitor.see("A folder cannot be moved into itself.")
     visitor.field("New name").fill("papers")
     visitor.press("Rename")
-    visitor.see("A folder has this name already.")
+    visitor.see("A folder with this name already exists.")
     visitor.press("Merge")
     visitor.see("1 object is still in the old folder")
-    visitor.see("Another object has the new name.")
+    visitor.see("An object with the new name already exists.")
     visitor.finish("Rename", "Cancel")
     assert keys(visitor, "docs/") == ["docs/1"]
     assert keys(visitor, "papers/") == ["papers/1", "papers/deep/2", "papers/é?#"]
     back = {"op": "rename", "bucket": "mixed", "key": "docs/é?#", "source": {"key": "papers/é?#"}}
     visitor.call("POST", "rest/_trilith/transactions", json.dumps({"operations": [back]}))
     rename(visitor, "papers/", "texts")
-    visitor.see("papers/ is renamed to texts.")
+    visitor.see("papers/ was renamed to texts.")
     assert (keys(visitor, "papers/"), keys(visitor, "texts/")) == ([], ["texts/1", "texts/deep/2"])
 
 

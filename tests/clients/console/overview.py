@@ -83,7 +83,7 @@ def lose_a_host(visitor: Visitor) -> None:
     for text in ("Since ", "Host 10.0.0.3 · Folder /srv/trilith", down["command"]):
         assert text in page.locator(".state li").first.inner_text()
     assert page.get_by_text("1 edge, 1 up").is_hidden()
-    page.get_by_text("1 fact that needs no action").click()
+    page.get_by_text("1 informational message").click()
     visitor.see("1 edge, 1 up")
     assert not JARGON.search(page.locator("main").inner_text())
     visitor.audit()
@@ -111,7 +111,7 @@ def read_time_axis(visitor: Visitor) -> None:
 
 
 def read_scrubs(visitor: Visitor) -> None:
-    """A disk's row says when its last scrub ended, and how far the present one is. The page also shows a repair."""
+    """A disk's row says when its last scrub ended, and how far the current scrub is. The page also shows a repair."""
     page, ended_ms = visitor.page, 1000 * (int(time.time()) - 3 * 86_400)
     visitor.go("cluster")
     with page.expect_response("**/operator/status") as response:
@@ -122,7 +122,10 @@ def read_scrubs(visitor: Visitor) -> None:
     page.route("**/operator/status", lambda route: route.fulfill(json=status))
     for text in ("the first scrub is 46 % done", "3 days ago; the next scrub is 12 % done", "3 days ago"):
         page.get_by_role("cell", name=text, exact=True).wait_for()
-    for step, text in (("counting", "700 chunks checked so far"), ("restoring", "3 copies made, the rest unknown")):
+    for step, text in (
+        ("counting", "700 chunks checked so far"),
+        ("restoring", "3 copies done, remaining amount unknown"),
+    ):
         status["repair"] = {"step": step, "chunks": 0, "checked": 700, "made": 3, "left": 1, "left_bytes": 0}
         page.get_by_text(text).wait_for()
     page.unroute("**/operator/status")

@@ -14,14 +14,14 @@ def bring_back_from_backup(visitor: Visitor, destination: str) -> None:
     visitor.see("<b>tax.txt")
     visitor.audit()
     visitor.check_width()
-    visitor.press("Bring back <b>tax.txt")
-    visitor.press("Bring back")
-    visitor.see("1 object is back")
+    visitor.press("Restore <b>tax.txt")
+    visitor.press("Restore")
+    visitor.see("1 object was restored")
     visitor.page.reload()
     visitor.see("Latest restore")
     visitor.audit()
     visitor.press("Show the result")
-    visitor.see("1 object is back")
+    visitor.see("1 object was restored")
 
 
 if __name__ == "__main__":

@@ -38,28 +38,28 @@ def switch(visitor, label):
 def publish_a_folder(root):
     root.go("buckets/photos/logos/")
     root.press("Share this folder")
-    switch(root, "Public: everybody may read the objects")
-    address = root.field("The addresses of the objects begin with").input_value()
+    switch(root, "Public: anyone can read the objects")
+    address = root.field("Base URL of the objects").input_value()
     listing = address.replace("/logos/", "?list-type=2&prefix=logos/")
     assert (fetch(f"{address}a.txt"), status(listing), status(address.replace("logos/", "secret.txt"))) == (
         b"a",
         403,
         403,
     )
-    switch(root, "Everybody may also list their names")
+    switch(root, "Anyone can also list the objects")
     assert (status(listing), status(listing.removesuffix("logos/"))) == (200, 403)
     root.see("partly public")
     look(root, "public")
-    switch(root, "Public: everybody may read the objects")
+    switch(root, "Public: anyone can read the objects")
     assert status(f"{address}a.txt") == status(listing) == 403
     root.finish("Share photos/logos/", "Close")
 
 
-def create_link(visitor, lifetime, former=""):
+def create_link(visitor, lifetime, previous=""):
     visitor.field(lifetime).check()
     visitor.press("Create a link")
     visitor.page.wait_for_function(
-        "(old) => ![old, undefined].includes(document.querySelector('[aria-label=Link]')?.value)", arg=former
+        "(old) => ![old, undefined].includes(document.querySelector('[aria-label=Link]')?.value)", arg=previous
     )
     return visitor.field("Link").input_value()
 
@@ -68,7 +68,7 @@ def share_a_folder(app, guest):
     app.go("buckets/photos/2026/")
     look(app, "folder")
     app.press("Share this folder")
-    kept = create_link(app, "No end")
+    kept = create_link(app, "No expiry")
     app.page.wait_for_timeout(1100)  # links are sorted by their second
     ended = create_link(app, "30 days", kept)
     look(app, "links")
@@ -77,12 +77,12 @@ def share_a_folder(app, guest):
     guest.get_by_role("link", name="trip/").click()
     guest.get_by_role("link", name=HOSTILE).click()
     assert guest.inner_text("body") == "t"
-    app.press("Withdraw")
-    app.see("The link has ended")
+    app.press("Revoke")
+    app.see("The link was revoked")
     guest.goto(ended)
     assert (guest.title(), status(kept)) == ("This link does not work", 200)
     app.page.get_by_text("Until").wait_for(state="detached")
-    app.press("Withdraw")
+    app.press("Revoke")
     app.page.get_by_role("heading", name="Links").wait_for(state="detached")
     app.finish("Share photos/2026/", "Close")
 
@@ -95,8 +95,8 @@ def share_an_object(app):
     app.page.get_by_role("dialog", name="b.txt").wait_for()
     app.press("Share")
     assert fetch(create_link(app, "1 year")) == b"b"
-    app.press("Withdraw")
-    app.see("The link has ended")
+    app.press("Revoke")
+    app.see("The link was revoked")
 
 
 def read_the_cluster(root):

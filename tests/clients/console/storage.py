@@ -24,14 +24,14 @@ def code_a_bucket(visitor: Visitor) -> None:
     visitor.press("Save")
     visitor.see("4+2 needs 6 disks")
     fragments.fill("auto")
-    visitor.press("What would it take?")
-    visitor.see("The bucket would take 1.5 MiB on the disks, instead of 3.0 MiB.")
+    visitor.press("Estimate")
+    visitor.see("The bucket would use 1.5 MiB on the disks, instead of 3.0 MiB.")
     visitor.audit()
     visitor.finish("Copies or erasure coding", "Save")
-    visitor.see("Objects of 1 MiB or more are coded 2+1.")
+    visitor.see("Objects of 1 MiB or more use erasure coding 2+1.")
     page.get_by_text("are being converted").wait_for(state="detached")
     visitor.go("cluster")
-    for scheme in ("with 3 copies", "coded 2+1"):
+    for scheme in ("with 3 copies", "with erasure coding 2+1"):
         page.get_by_text(re.compile(rf"About \d.* usable for new objects {re.escape(scheme)}\.")).wait_for()
     visitor.go("settings/coded")
     visitor.press("Change the storage")
@@ -67,7 +67,7 @@ def read_rewrite(visitor: Visitor) -> None:
     visitor.go("settings/default")
     bar = page.get_by_role("progressbar", name=re.compile("3 versions with 3.* MiB left, 1 done"))
     assert bar.evaluate("(bar) => bar.position") == 0.25
-    visitor.see("It waits: a disk is full")
+    visitor.see("The rewrite is blocked: a disk is full")
     visitor.see("2 failed, such as <b>key")
     visitor.audit()
     page.unroute(place)
@@ -82,13 +82,13 @@ def add_transition(visitor: Visitor) -> None:
     visitor.press("Add a rule")
     visitor.see("Move to a colder storage class").click()
     assert visitor.page.locator("dialog[open] option").all_inner_texts() == ["GLACIER"]
-    visitor.field("Move objects after days").fill("30")
-    visitor.field("Move former versions after days").fill("7")
-    visitor.press("What would it do?")
-    visitor.see("Today it would delete 0 objects")
+    visitor.field("Move objects after (days)").fill("30")
+    visitor.field("Move previous versions after (days)").fill("7")
+    visitor.press("Preview")
+    visitor.see("Today the rule would delete 0 objects")
     visitor.audit()
     visitor.finish("New rule", "Add the rule")
-    visitor.see("move to GLACIER after 30 days; move former versions to GLACIER after 7 days")
+    visitor.see("move to GLACIER after 30 days; move previous versions to GLACIER after 7 days")
 
 
 def edit_classes(visitor: Visitor) -> None:
@@ -100,7 +100,7 @@ def edit_classes(visitor: Visitor) -> None:
     visitor.field("Number of copies").fill("2")
     visitor.audit()
     visitor.finish("New storage class", "Add")
-    row = page.get_by_role("row", name="STANDARD_IA 2 copies those of STANDARD")
+    row = page.get_by_role("row", name="STANDARD_IA 2 copies shared with STANDARD")
     row.wait_for()
     visitor.press("Change the disks of STANDARD_IA")
     for box in page.locator("dialog[open] input[name=disks]").all():
@@ -128,7 +128,7 @@ def restore_from_archive(visitor: Visitor) -> None:
     visitor.press("Download old.txt")
     visitor.see("Open it and restore it first.")
     visitor.press("old.txt", "link")
-    visitor.see("This object is in an archive.")
+    visitor.see("This object is archived.")
     assert page.get_by_role("button", name="Download", exact=True).is_disabled()
     visitor.press("Restore it")
     visitor.audit()
@@ -156,7 +156,7 @@ def read_bucket_list(visitor: Visitor) -> None:
     for path, body in given.items():
         page.route(path, lambda route, _, body=body: route.fulfill(json=body))
     page.reload()
-    for text in ("coded 4+2", "replication fails", "notifications fail", "rewrite fails"):
+    for text in ("EC 4+2", "replication errors", "notification errors", "rewrite errors"):
         row.get_by_text(text).wait_for()
     visitor.audit()
     for path in given:

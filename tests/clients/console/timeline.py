@@ -27,7 +27,7 @@ def look_into_the_past(visitor: Visitor) -> None:
         visitor.call("PUT", f"{BUCKET}/objects/{key}", "good")
     visitor.go("buckets/shop/")
     visitor.press("Timeline")
-    visitor.see("Nothing to go back to yet")
+    visitor.see("No snapshots yet")
     visitor.press("Take a snapshot")
     visitor.field("Label").fill("no spaces")
     visitor.press("Take")
@@ -59,8 +59,8 @@ def look_into_the_past(visitor: Visitor) -> None:
         visitor.finish("Download as a zip file", "Download")
     assert len(zipfile.ZipFile(io.BytesIO(Path(saved.value.path()).read_bytes())).namelist()) == 2
     visitor.press("2.txt", "link")
-    visitor.press("Bring it back")
-    visitor.finish("Bring it back", "Bring it back")
+    visitor.press("Restore object")
+    visitor.finish("Restore object", "Restore object")
     assert keys(visitor) == {"new.txt": 7, "orders/2.txt": 4, "prices.txt": 7}
 
 
@@ -68,7 +68,7 @@ def restore_and_clone(visitor: Visitor) -> None:
     """The restore of a folder is undone, and changes nothing else. Then all is restored, and the snapshot is cloned."""
     visitor.go("past/shop/orders/?at=monday")
     visitor.press("Restore this folder")
-    visitor.see("1 to bring back.")
+    visitor.see("1 to restore.")
     visitor.finish("Restore shop to monday", "Restore")
     wait_for_jobs(visitor, 1)
     visitor.call("PUT", f"{BUCKET}/objects/later.txt", "")
@@ -79,9 +79,9 @@ def restore_and_clone(visitor: Visitor) -> None:
     assert keys(visitor) == {"later.txt": 0, "new.txt": 7, "orders/2.txt": 4, "prices.txt": 7}
 
     visitor.press("Restore monday")
-    visitor.see("1 to bring back, 1 to replace, 2 to delete.")
+    visitor.see("1 to restore, 1 to replace, 2 to delete.")
     visitor.field("Keep objects that were created since").check()
-    visitor.see("1 to bring back, 1 to replace, 2 new to keep.")
+    visitor.see("1 to restore, 1 to replace, 2 to keep.")
     visitor.audit()
     visitor.finish("Restore shop to monday", "Restore")
     wait_for_jobs(visitor, 3)
@@ -112,17 +112,17 @@ def keep_and_erase(visitor: Visitor) -> None:
 
     visitor.go("timeline/shop")
     visitor.field("Time").fill("2020-01-01T12:00")
-    visitor.see("The history does not have this time.")
+    visitor.see("This time is outside the history.")
     visitor.call("DELETE", f"{BUCKET}/objects/new.txt")
     visitor.press("Erase a key")
     visitor.page.locator("dialog[open] input").fill("new.txt")
-    visitor.finish("Erase a key", "Erase for good")
-    visitor.see("1 former version erased.")
+    visitor.finish("Erase a key", "Erase permanently")
+    visitor.see("1 previous version erased.")
     visitor.call("POST", f"{BUCKET}/snapshots", '{"label": "spare"}')
-    visitor.press("End the schedule for every 12 hours")
-    visitor.finish("End the schedule", "End it")
+    visitor.press("Remove the schedule for every 12 hours")
+    visitor.finish("Remove the schedule", "Remove")
     visitor.press("Remove spare")
-    visitor.finish("Remove the snapshot", "Remove for good")
+    visitor.finish("Remove the snapshot", "Remove permanently")
     past = visitor.call("GET", f"{BUCKET}/snapshots")
     assert past["schedules"] == []
     assert "spare" not in [one["label"] for one in past["snapshots"]]

@@ -1,4 +1,4 @@
-// The frame of the console: sign-in, navigation, and the page that the URL names.
+// The console's entry point: sign-in, navigation, and routing to the page that the URL selects.
 
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
@@ -19,25 +19,25 @@ import { Diff } from "./pages/bucket_snapshots/diff.js";
 import { Timeline } from "./pages/bucket_snapshots/timeline.js";
 import { Policies } from "./pages/policies.js";
 import { Settings } from "./pages/settings/settings.js";
-import { SignIn, isReturning } from "./pages/sign_in.js";
+import { SignIn, isSsoCallback } from "./pages/sign_in.js";
 import { Targets } from "./pages/targets.js";
-import { Saved } from "./pages/cluster/saved.js";
+import { BackupBrowser } from "./pages/cluster/backup_browser.js";
 import { Trace } from "./pages/cluster/trace.js";
 import { Users } from "./pages/users.js";
-import { call, may, onEnd } from "./parts/api.js";
-import { Problem, useLoaded } from "./parts/fields.js";
+import { callApi, hasPermission, onSessionExpired } from "./parts/api.js";
+import { LoadError, useLoaded } from "./parts/fields.js";
 import { Icon, Logo } from "./parts/icons.js";
-import { Notices, failed } from "./parts/notices.js";
-import { useIamOffers } from "./parts/offers.js";
-import { to, useRoute } from "./parts/route.js";
+import { Notices, notifyError } from "./parts/notices.js";
+import { useAllowedIamPages } from "./parts/allowed_pages.js";
+import { routeUrl, useRoute } from "./parts/route.js";
 import { Uploads } from "./uploads/panel.js";
 
-const STATUS_MS = 10000;
+const STATUS_POLL_MS = 10000;
 
-// By the first name in the URL. `needs`: the action of administrators that it needs.
+// All pages, by the first segment of the route. `needs` is the administrative action that a page requires.
 const PAGES = {
   overview: { title: "Overview", icon: "overview", view: Overview, needs: "ReadStatus" },
-  buckets: { title: "Buckets", icon: "bucket", view: (given) => (given.route.name ? html`<${Objects} ...${given} />` : html`<${Buckets} ...${given} />`) },
+  buckets: { title: "Buckets", icon: "bucket", view: (props) => (props.route.name ? html`<${Objects} ...${props} />` : html`<${Buckets} ...${props} />`) },
   changes: { title: "Changes", view: Changes },
   search: { title: "Search", view: Search },
   settings: { title: "Settings", view: Settings },
@@ -48,62 +48,62 @@ const PAGES = {
   groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },
   policies: { title: "Policies", icon: "policy", view: Policies, needs: "ReadUsers" },
   cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
-  backup: { title: "Backup", view: Saved, needs: "RestoreObjects" },
+  backup: { title: "Backup", view: BackupBrowser, needs: "RestoreObjects" },
   requests: { title: "Requests", icon: "search", view: Trace, needs: "TraceRequests" },
   logs: { title: "Logs", icon: "file", view: Logs, needs: "TraceRequests" },
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },
-  configuration: { title: "Settings", icon: "settings", view: Configuration, isOfRoot: true },
+  configuration: { title: "Settings", icon: "settings", view: Configuration, isRootOnly: true },
   keys: { title: "My keys", icon: "person", view: OwnKeys },
 };
 
-const NoPage = () => html`
-  <main><div class="empty"><strong>There is no such page</strong><a href=${to(["buckets"])}>Go to the buckets</a></div></main>
+const PageNotFound = () => html`
+  <main><div class="empty"><strong>Page not found</strong><a href=${routeUrl(["buckets"])}>Go to Buckets</a></div></main>
 `;
 
 function Frame({ session, onSignOut }) {
   const route = useRoute();
-  const current = route.page || (may(session, "ReadStatus") ? "overview" : "buckets");
+  const current = route.page || (hasPermission(session, "ReadStatus") ? "overview" : "buckets");
   const page = PAGES[current];
   const content = useRef();
-  const status = useLoaded((signal) => (may(session, "ReadStatus") ? call("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_MS);
+  const status = useLoaded((signal) => (hasPermission(session, "ReadStatus") ? callApi("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_POLL_MS);
   const state = status.error ? "unavailable" : status.data?.state;
   const check = useCheck();
-  const place = `${route.page}/${route.name}`;
+  const pageKey = `${route.page}/${route.name}`;
 
   useEffect(() => {
     document.title = `${route.name || page?.title || "Trilith"} – Trilith`;
-  }, [place]);
-  const [isMenuOpen, setMenuOpen] = useState(false); // on a phone, with the pages after the fourth
-  useEffect(() => setMenuOpen(false), [place]);
+  }, [pageKey]);
+  const [isMenuOpen, setMenuOpen] = useState(false); // the phone menu, which holds all pages after the fourth
+  useEffect(() => setMenuOpen(false), [pageKey]);
   const isFirst = useRef(true);
-  useEffect(() => { // so that screen readers and Tab begin at the new page
+  useEffect(() => { // move the focus, so that screen readers and Tab start at the new page
     if (!isFirst.current) content.current.focus({ preventScroll: true });
     isFirst.current = false;
-  }, [place]);
+  }, [pageKey]);
 
-  const isOffered = useIamOffers(session, {
-    ...(may(session, "ReadUsers") && { groups: "ListGroups", policies: "ListPolicies" }),
+  const isPageAllowed = useAllowedIamPages(session, {
+    ...(hasPermission(session, "ReadUsers") && { groups: "ListGroups", policies: "ListPolicies" }),
     ...(!session.role && !session.dn && !session.issuer && { keys: "ListAccessKeys" }),
   });
-  const mayOpen = ({ needs, isOfRoot }) => (isOfRoot ? session.root : !needs || may(session, needs));
-  const shown = Object.entries(PAGES).filter(([name, one]) => one.icon && isOffered(name) && mayOpen(one));
-  const View = page && mayOpen(page) ? page.view : NoPage;
+  const mayOpen = ({ needs, isRootOnly }) => (isRootOnly ? session.root : !needs || hasPermission(session, needs));
+  const menuPages = Object.entries(PAGES).filter(([name, one]) => one.icon && isPageAllowed(name) && mayOpen(one));
+  const View = page && mayOpen(page) ? page.view : PageNotFound;
   const isCurrent = (name) => name === (current === "backup" ? "overview" : current) || (name === "buckets" && ["search", "settings", "changes", "timeline", "past", "diff"].includes(current));
   return html`
     <div class="frame">
-      <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to the content</a>
+      <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to content</a>
       <header class="top"><a class="brand" href="#/"><${Logo} /> Trilith</a></header>
       <nav aria-label="Pages" class=${isMenuOpen ? "open" : ""}>
         <ul>
-          ${shown.map(([name, { title, icon }]) => html`
-            <li><a href=${to([name])} aria-current=${isCurrent(name) ? "page" : undefined}>
+          ${menuPages.map(([name, { title, icon }]) => html`
+            <li><a href=${routeUrl([name])} aria-current=${isCurrent(name) ? "page" : undefined}>
               <${Icon} name=${icon} /><span>${title}</span>
               ${name === "overview" && state && state !== "ok" && html`<span class="dot ${state}" title="Needs attention"><span class="hidden">, needs attention</span></span>`}
             </a></li>
           `)}
-          ${shown.length > 5 && html`
+          ${menuPages.length > 5 && html`
             <li class="more"><button aria-expanded=${isMenuOpen ? "true" : "false"} onClick=${() => setMenuOpen(!isMenuOpen)}><${Icon} name="menu" /><span>More</span></button></li>
           `}
         </ul>
@@ -113,7 +113,7 @@ function Frame({ session, onSignOut }) {
         <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${onSignOut}><${Icon} name="out" /></button>
       </div>
       <div class="content" id="content" tabindex="0" ref=${content}>
-        <${View} key=${current === "buckets" ? current : place} session=${session} route=${route} status=${status} check=${check} />
+        <${View} key=${current === "buckets" ? current : pageKey} session=${session} route=${route} status=${status} check=${check} />
       </div>
       <${Uploads} />
       <${Notices} />
@@ -122,21 +122,21 @@ function Frame({ session, onSignOut }) {
 }
 
 function Console() {
-  const [session, setSession] = useState(isReturning() ? null : undefined);
-  const [ending, setEnding] = useState(); // of the last session: { byUser, role }
+  const [session, setSession] = useState(isSsoCallback() ? null : undefined);
+  const [ending, setEnding] = useState(); // how the last session ended: { byUser, byIssuer }
   const [error, setError] = useState();
   const load = () => {
     setError(undefined);
-    call("GET", "/session").then(setSession, (reason) => (reason.status === 401 ? setSession(null) : setError(reason)));
+    callApi("GET", "/session").then(setSession, (reason) => (reason.status === 401 ? setSession(null) : setError(reason)));
   };
-  const end = (byUser) => {
+  const endSession = (byUser) => {
     if (session) setEnding({ byUser, byIssuer: session.role ?? session.issuer });
     setSession(null);
   };
-  onEnd(() => end(false));
+  onSessionExpired(() => endSession(false));
   useEffect(() => { if (session === undefined) load(); }, []);
-  const signOut = () => call("DELETE", "/session").then(() => end(true), failed);
-  if (error) return html`<main class="alone"><${Problem} error=${error} retry=${load} /></main>`;
+  const signOut = () => callApi("DELETE", "/session").then(() => endSession(true), notifyError);
+  if (error) return html`<main class="centered"><${LoadError} error=${error} retry=${load} /></main>`;
   if (session === undefined) return null;
   if (session === null) return html`<${SignIn} ending=${ending} onSession=${setSession} />`;
   return html`<${Frame} key=${session.access_key} session=${session} onSignOut=${signOut} />`;

@@ -169,9 +169,9 @@ async def test_a_response_or_token_for_something_else_is_refused(issuer, monkeyp
         for change, text in (
             ({"state": other["state"]}, "another sign-in"),
             ({"code": other["code"]}, "invalid_grant"),  # by PKCE
-            ({"iss": "https://other.example"}, "is not from"),
-            ({"attempt": "AAAA"}, "not begun by this cluster"),
-            ({"attempt": "ä"}, "not begun by this cluster"),
+            ({"iss": "https://other.example"}, "did not come from"),
+            ({"attempt": "AAAA"}, "not started on this cluster"),
+            ({"attempt": "ä"}, "not started on this cluster"),
         ):
             assert text in failure(await sign_in(ann, issuer, **change))
         for change, text in (

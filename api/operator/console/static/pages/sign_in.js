@@ -1,48 +1,50 @@
-// Sign-in with an access key and its secret key, by LDAP, or by an issuer (api/operator/console/issuers.py has the steps).
+// The sign-in page: by access key, by LDAP, or through an identity provider (api/operator/console/issuers.py describes
+// the steps).
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
-import { call } from "../parts/api.js";
+import { callApi } from "../parts/api.js";
 import { useLoaded } from "../parts/fields.js";
 import { Icon, Logo } from "../parts/icons.js";
 
-const ATTEMPT = "trilith-sign-in"; // in the storage of the tab: { attempt, place }
-const ISSUER = "trilith-issuer"; // in the storage of the browser: { label, sign_out_url }
+const ATTEMPT_STORAGE_KEY = "trilith-sign-in"; // sessionStorage key for { attempt, place }, where `place` is the URL fragment to return to
+const ISSUER_STORAGE_KEY = "trilith-issuer"; // localStorage key for { label, sign_out_url }
 
-// Whether an issuer has just led the browser back here.
-export const isReturning = () => ["code", "error"].some((name) => new URLSearchParams(location.search).has(name));
+// Returns whether an identity provider has just redirected the browser back to the console.
+export const isSsoCallback = () => ["code", "error"].some((name) => new URLSearchParams(location.search).has(name));
 
-async function begin({ issuer, label }) {
-  const { url, attempt, sign_out_url } = await call("POST", "/issuers/begin", { issuer, page: location.origin + location.pathname });
-  sessionStorage.setItem(ATTEMPT, JSON.stringify({ attempt, place: location.hash }));
-  localStorage.setItem(ISSUER, JSON.stringify({ label, sign_out_url }));
+async function beginSso({ issuer, label }) {
+  const { url, attempt, sign_out_url } = await callApi("POST", "/issuers/begin", { issuer, page: location.origin + location.pathname });
+  sessionStorage.setItem(ATTEMPT_STORAGE_KEY, JSON.stringify({ attempt, place: location.hash }));
+  localStorage.setItem(ISSUER_STORAGE_KEY, JSON.stringify({ label, sign_out_url }));
   location.assign(url);
 }
 
-// The session. The code leaves the address and the history first.
-async function finish() {
+// Completes the sign-in and returns the session. It first removes the authorization code from the URL and the browser
+// history.
+async function finishSso() {
   const { code, state = "", iss, error, error_description } = Object.fromEntries(new URLSearchParams(location.search));
-  const kept = JSON.parse(sessionStorage.getItem(ATTEMPT));
-  sessionStorage.removeItem(ATTEMPT);
-  history.replaceState(null, "", location.pathname + (kept?.place ?? ""));
-  if (!kept) throw new Error("This sign-in was not begun in this tab. Try again.");
-  if (error) throw new Error(`The issuer refused the sign-in: ${[error, error_description].filter(Boolean).join(": ")}`);
-  return call("POST", "/issuers/finish", { attempt: kept.attempt, state, code, iss });
+  const stored = JSON.parse(sessionStorage.getItem(ATTEMPT_STORAGE_KEY));
+  sessionStorage.removeItem(ATTEMPT_STORAGE_KEY);
+  history.replaceState(null, "", location.pathname + (stored?.place ?? ""));
+  if (!stored) throw new Error("This sign-in was not started in this tab. Try again.");
+  if (error) throw new Error(`The identity provider refused the sign-in: ${[error, error_description].filter(Boolean).join(": ")}`);
+  return callApi("POST", "/issuers/finish", { attempt: stored.attempt, state, code, iss });
 }
 
-// What became of the last session.
-function Ended({ ending: { byUser, byIssuer } }) {
-  const { label, sign_out_url } = (byIssuer && JSON.parse(localStorage.getItem(ISSUER))) || {};
-  if (!byUser) return html`<p class="soft" role="status">Your session has ended. Sign in again.</p>`;
+// Tells the user that the last session has expired or was signed out.
+function SessionEndedNotice({ ending: { byUser, byIssuer } }) {
+  const { label, sign_out_url } = (byIssuer && JSON.parse(localStorage.getItem(ISSUER_STORAGE_KEY))) || {};
+  if (!byUser) return html`<p class="muted" role="status">Your session has ended. Sign in again.</p>`;
   return html`
-    <p class="soft" role="status">You are signed out.${label && ` You are still signed in at ${label}.`}
+    <p class="muted" role="status">You are signed out.${label && ` You are still signed in at ${label}.`}
       ${sign_out_url && html` <a href=${sign_out_url}>Sign out there too</a>`}</p>
   `;
 }
 
 export function SignIn({ ending, onSession }) {
-  const [state, setState] = useState(() => ({ busy: isReturning() && "return" }));
-  const issuers = useLoaded(() => call("GET", "/issuers"), []).data?.issuers ?? [];
-  const hasLdap = useLoaded(() => call("GET", "/ldap"), []).data?.offered;
+  const [state, setState] = useState(() => ({ busy: isSsoCallback() && "return" }));
+  const issuers = useLoaded(() => callApi("GET", "/issuers"), []).data?.issuers ?? [];
+  const hasLdap = useLoaded(() => callApi("GET", "/ldap"), []).data?.offered;
   const [prefersKey, setPrefersKey] = useState(false);
   const byLdap = hasLdap && !prefersKey;
   const first = useRef();
@@ -57,7 +59,7 @@ export function SignIn({ ending, onSession }) {
   }
   useEffect(() => {
     document.title = "Sign in – Trilith";
-    if (state.busy) attempt("return", async () => onSession(await finish()));
+    if (state.busy) attempt("return", async () => onSession(await finishSso()));
     else first.current.focus();
   }, []);
   function submit(event) {
@@ -66,22 +68,22 @@ export function SignIn({ ending, onSession }) {
     const [path, body] = byLdap
       ? ["/ldap", { name: access_key.trim(), password: secret_key }]
       : ["/session", { access_key: access_key.trim(), secret_key: secret_key.trim() }];
-    attempt("key", async () => onSession(await call("POST", path, body)));
+    attempt("key", async () => onSession(await callApi("POST", path, body)));
   }
-  if (state.busy === "return") return html`<main class="alone"><p class="empty" aria-busy="true">Signing in…</p></main>`;
+  if (state.busy === "return") return html`<main class="centered"><p class="empty" aria-busy="true">Signing in…</p></main>`;
   const problem = state.error && html`<p class="problem" role="alert"><${Icon} name="alert" /> <span>${state.error}</span></p>`;
   return html`
-    <main class="alone">
+    <main class="centered">
       <form class="sign-in" onSubmit=${submit}>
         <h1><${Logo} /> Trilith</h1>
-        ${ending && !state.error && html`<${Ended} ending=${ending} />`}
+        ${ending && !state.error && html`<${SessionEndedNotice} ending=${ending} />`}
         ${state.of !== "key" && problem}
         ${issuers.map((each) => html`
-          <button type="button" class="issuer" aria-busy=${state.busy === each ? "true" : "false"} disabled=${state.busy} onClick=${() => attempt(each, () => begin(each))}>
+          <button type="button" class="issuer" aria-busy=${state.busy === each ? "true" : "false"} disabled=${state.busy} onClick=${() => attempt(each, () => beginSso(each))}>
             Sign in with ${each.label}
           </button>
         `)}
-        ${issuers.length > 0 && html`<p class="or">or with a ${byLdap ? "password" : "key"}</p>`}
+        ${issuers.length > 0 && html`<p class="or">or with ${byLdap ? "a password" : "an access key"}</p>`}
         <label>${byLdap ? "User name" : "Access key or user name"}
           <input name="access_key" ref=${first} required autocomplete="username" autocapitalize="off" spellcheck="false" />
         </label>

@@ -1,28 +1,28 @@
-// Users with their rights and access keys.
+// The Users page: users with their permissions and access keys.
 
 import { html, useMemo, useState } from "../vendor/preact.js";
-import { call, may, query } from "../parts/api.js";
+import { callApi, hasPermission, queryString } from "../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
-import { Badge, Empty, Waiting, useLoaded } from "../parts/fields.js";
-import { ago, fullTime, plural } from "../parts/format.js";
+import { Badge, Empty, WhenLoaded, useLoaded } from "../parts/fields.js";
+import { fullTime, plural, relativeTime } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
-import { failed, notify } from "../parts/notices.js";
-import { go, to } from "../parts/route.js";
-import { Rows } from "../parts/rows.js";
+import { notify, notifyError } from "../parts/notices.js";
+import { navigate, routeUrl } from "../parts/route.js";
+import { VirtualTable } from "../parts/virtual_table.js";
 import { Groups, Policies } from "./access/attached.js";
 import { NewKey } from "./access/own_keys.js";
 import { Quota } from "./settings/quota.js";
 import { RateLimits } from "./settings/rates.js";
 
-const RIGHTS = [
+const PERMISSIONS = [
   ["read", "Read"],
-  ["write", "Store and replace"],
+  ["write", "Write"],
   ["delete", "Delete"],
-  ["list", "List names"],
+  ["list", "List"],
   ["past", "Read snapshots"],
   ["snapshot", "Take snapshots"],
-  ["import", "Import ids and dates"],
-  ["all", "Everything, also settings"],
+  ["import", "Import version IDs and dates"],
+  ["all", "Everything, including settings"],
 ];
 const DAY_MS = 86400000;
 
@@ -30,7 +30,7 @@ async function loadUsers(signal) {
   const users = [];
   let after;
   do {
-    const page = await call("GET", `/operator/users${query({ limit: 1000, details: true, after })}`, undefined, { signal });
+    const page = await callApi("GET", `/operator/users${queryString({ limit: 1000, details: true, after })}`, undefined, { signal });
     users.push(...page.users);
     after = page.next;
   } while (after);
@@ -39,37 +39,38 @@ async function loadUsers(signal) {
 
 const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}`;
 
-// ---- rights
+// ---- permissions
 
-// The grants of a form, {} for none.
-function rightsIn(form) {
+// Returns { grants } from a form, or {} if the form does not select specific buckets.
+function grantsFromForm(form) {
   if (["all", "none"].includes(form.get("kind"))) return {};
-  const grants = form.getAll("place").map((place, row) => ({ buckets: [place.includes("/") ? place.trimStart() : place.trim()], rights: form.getAll(`rights-${row}`) }));
+  const grants = form.getAll("resource").map((resource, row) => ({ buckets: [resource.includes("/") ? resource.trimStart() : resource.trim()], rights: form.getAll(`permissions-${row}`) }));
   return { grants: grants.filter(({ buckets }) => buckets[0]) };
 }
 
-const NEW_ROW = { place: "", rights: ["read", "list"] };
+const NEW_ROW = { resource: "", rights: ["read", "list"] };
 
-// One row for each bucket or folder. `present` has the grants to start from; with it, the choice `all` is not offered.
-function RightsFields({ all, none, isNarrow = false, present }) {
-  const [kind, setKind] = useState(isNarrow || present ? "some" : "all");
-  const [rows, setRows] = useState(present?.flatMap(({ buckets, rights }) => buckets.map((place) => ({ place, rights }))) ?? [NEW_ROW]);
+// The permission fields, with one row for each bucket or folder. `current` holds the existing grants; if it is set, the
+// choice `all` is not offered.
+function PermissionFields({ all, none, isNarrow = false, current }) {
+  const [kind, setKind] = useState(isNarrow || current ? "some" : "all");
+  const [rows, setRows] = useState(current?.flatMap(({ buckets, rights }) => buckets.map((resource) => ({ resource, rights }))) ?? [NEW_ROW]);
   return html`
-    ${!present && html`
+    ${!current && html`
       <fieldset class="options">
-        <legend>May do</legend>
+        <legend>Permissions</legend>
         <label><input type="radio" name="kind" value="all" checked=${kind === "all"} onChange=${() => setKind("all")} /><span>${all}</span></label>
-        <label><input type="radio" name="kind" value="some" checked=${kind === "some"} onChange=${() => setKind("some")} /><span>Only some things, in some buckets</span></label>
+        <label><input type="radio" name="kind" value="some" checked=${kind === "some"} onChange=${() => setKind("some")} /><span>Selected actions in selected buckets</span></label>
         ${none && html`<label><input type="radio" name="kind" value="none" checked=${kind === "none"} onChange=${() => setKind("none")} /><span>${none}</span></label>`}
       </fieldset>
     `}
     ${kind === "some" && html`
-      ${rows.map(({ place, rights }, row) => html`
+      ${rows.map(({ resource, rights }, row) => html`
         <label>Bucket or folder
-          <input name="place" required=${rows.length === 1} defaultValue=${place} placeholder="photos, or documents/2026/" spellcheck="false" autocapitalize="off" />
+          <input name="resource" required=${rows.length === 1} defaultValue=${resource} placeholder="photos, or documents/2026/" spellcheck="false" autocapitalize="off" />
         </label>
-        <fieldset><legend>Rights</legend><div class="choices">
-          ${RIGHTS.map(([value, text]) => html`<label><input type="checkbox" name=${`rights-${row}`} value=${value} defaultChecked=${rights.includes(value)} /> ${text}</label>`)}
+        <fieldset><legend>Allowed actions</legend><div class="choices">
+          ${PERMISSIONS.map(([value, text]) => html`<label><input type="checkbox" name=${`permissions-${row}`} value=${value} defaultChecked=${rights.includes(value)} /> ${text}</label>`)}
         </div></fieldset>
       `)}
       <button type="button" class="link" onClick=${() => setRows([...rows, NEW_ROW])}>Add a bucket or folder</button>
@@ -82,8 +83,8 @@ function RightsFields({ all, none, isNarrow = false, present }) {
 function Key({ entry, mayChange, onChange, onRemove }) {
   const expired = entry.expires && new Date(entry.expires) < new Date();
   const facts = [
-    entry.used ? `used ${ago(entry.used)}` : "never used",
-    entry.expires && `${expired ? "expired" : "expires"} ${ago(entry.expires)}`,
+    entry.used ? `used ${relativeTime(entry.used)}` : "never used",
+    entry.expires && `${expired ? "expired" : "expires"} ${relativeTime(entry.expires)}`,
     entry.rights && `only ${entry.rights}`,
     entry.description,
   ].filter(Boolean);
@@ -104,26 +105,26 @@ function Key({ entry, mayChange, onChange, onRemove }) {
 const accountOf = (arn) => arn.split(":")[4];
 
 function User({ user, session, onChange, onClose }) {
-  const mayChange = may(session, "ManageUsers");
+  const mayChange = hasPermission(session, "ManageUsers");
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   const done = (text) => () => { notify(text); onChange(); };
   async function addKey(form) {
     const days = Number(form.get("days"));
     const expires = days ? new Date(Date.now() + days * DAY_MS).toISOString() : null;
-    const made = await call("POST", path("users", user.name, "keys"), { description: form.get("description"), expires, ...rightsIn(form) });
+    const made = await callApi("POST", path("users", user.name, "keys"), { description: form.get("description"), expires, ...grantsFromForm(form) });
     onChange();
     setTimeout(setDialog, 0, { made }); // after the form has closed
   }
-  const setKey = (key, change) => call("PUT", path("keys", key), change).then(done("The key is changed."), failed);
+  const setKey = (key, change) => callApi("PUT", path("keys", key), change).then(done("The key was updated."), notifyError);
   return html`
     <${Dialog} side title=${user.name} onClose=${onClose}>
       <section>
-        <h3>May do ${mayChange && user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("rights")}>Change</button>`}</h3>
-        ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="soft">Nothing yet.</p>`}
+        <h3>Permissions ${mayChange && user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("permissions")}>Change</button>`}</h3>
+        ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="muted">None.</p>`}
       </section>
-      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" mayChange=${may(session, "ManageQuotas")} /></section>`}
-      <section><h3>Rate limits</h3><${RateLimits} path=${path("users", user.name, "limits")} mayChange=${may(session, "ManageQuotas")} /></section>
+      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" mayChange=${hasPermission(session, "ManageQuotas")} /></section>`}
+      <section><h3>Rate limits</h3><${RateLimits} path=${path("users", user.name, "limits")} mayChange=${hasPermission(session, "ManageQuotas")} /></section>
       ${accountOf(user.arn) === accountOf(session.arn) && html`
         <${Policies} kind="User" name=${user.name} mayChange=${mayChange} onChange=${onChange} />
         <${Groups} user=${user.name} mayChange=${mayChange} onChange=${onChange} />
@@ -136,30 +137,30 @@ function User({ user, session, onChange, onClose }) {
       </section>
       ${mayChange && html`<footer><button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete the user</button></footer>`}
 
-      ${dialog === "rights" && html`
-        <${FormDialog} title="Change rights" action="Save" onClose=${close} onSubmit=${async (form) => { await call("PUT", path("users", user.name), rightsIn(form)); onChange(); }}>
-          <p class="soft">Empty a name to remove its rights.${user.rights.length > 1 && " The user's other policies stay in force."}</p>
-          <${RightsFields} present=${user.grants} />
+      ${dialog === "permissions" && html`
+        <${FormDialog} title="Change permissions" action="Save" onClose=${close} onSubmit=${async (form) => { await callApi("PUT", path("users", user.name), grantsFromForm(form)); onChange(); }}>
+          <p class="muted">Clear a bucket or folder name to remove its permissions.${user.rights.length > 1 && " The user's other policies stay in force."}</p>
+          <${PermissionFields} current=${user.grants} />
         <//>
       `}
       ${dialog === "key" && html`
         <${FormDialog} title="New access key" action="Create" onSubmit=${addKey} onClose=${close}>
-          <label>What is it for?<input name="description" maxlength="200" placeholder="Backup of the office" /></label>
-          <label>Works for
-            <select name="days"><option value="0">Ever</option><option value="7">7 days</option><option value="30">30 days</option><option value="365">A year</option></select>
+          <label>Description<input name="description" maxlength="200" placeholder="Backup of the office" /></label>
+          <label>Expires after
+            <select name="days"><option value="0">Never</option><option value="7">7 days</option><option value="30">30 days</option><option value="365">1 year</option></select>
           </label>
-          <${RightsFields} all="All that the user may" />
+          <${PermissionFields} all="All permissions of the user" />
         <//>
       `}
       ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${close} />`}
       ${dialog?.remove && html`
-        <${Confirm} title="Delete the key" action="Delete" onClose=${close} onSubmit=${async () => { await call("DELETE", path("keys", dialog.remove)); onChange(); }}>
-          Programs and people who use <code>${dialog.remove}</code> will be refused at once.
+        <${Confirm} title="Delete the key" action="Delete" onClose=${close} onSubmit=${async () => { await callApi("DELETE", path("keys", dialog.remove)); onChange(); }}>
+          Applications and people that use <code>${dialog.remove}</code> lose access immediately.
         <//>
       `}
       ${dialog === "delete" && html`
-        <${Confirm} title="Delete the user" action="Delete" onClose=${close} onSubmit=${async () => { await call("DELETE", path("users", user.name)); onChange(); onClose(); }}>
-          <strong>${user.name}</strong> and its access keys will be gone. Its buckets stay.
+        <${Confirm} title="Delete the user" action="Delete" onClose=${close} onSubmit=${async () => { await callApi("DELETE", path("users", user.name)); onChange(); onClose(); }}>
+          <strong>${user.name}</strong> and its access keys will be deleted. The user's buckets are kept.
         <//>
       `}
     <//>
@@ -168,7 +169,7 @@ function User({ user, session, onChange, onClose }) {
 
 // ---- all users
 
-const COLUMNS = [{ name: "Name" }, { name: "May do", className: "wide" }, { name: "Keys", className: "number" }, { name: "Last used", className: "time" }];
+const COLUMNS = [{ name: "Name" }, { name: "Permissions", className: "wide" }, { name: "Keys", className: "number" }, { name: "Last used", className: "time" }];
 
 export function Users({ route, session }) {
   const users = useLoaded(loadUsers, []);
@@ -180,7 +181,7 @@ export function Users({ route, session }) {
   async function add(form) {
     const name = form.get("name").trim();
     const isEmpty = form.get("kind") === "none";
-    const made = await call("POST", "/operator/users", { name, own_account: !isEmpty, ...rightsIn(form) });
+    const made = await callApi("POST", "/operator/users", { name, own_account: !isEmpty, ...grantsFromForm(form) });
     users.reload();
     setTimeout(setDialog, 0, { made, next: isEmpty && name });
   }
@@ -188,10 +189,10 @@ export function Users({ route, session }) {
     const { name, rights, keys } = shown[index];
     const used = keys.map((key) => key.used).filter(Boolean).sort().at(-1);
     return html`
-      <td><a class="main name" href=${to(["users"], { show: name })}><${Icon} name="users" /><span>${name}</span></a></td>
-      <td class="wide"><span class="cut" title=${rights?.join("; ")}>${rights?.join("; ") || "nothing yet"}</span></td>
+      <td><a class="main name" href=${routeUrl(["users"], { show: name })}><${Icon} name="users" /><span>${name}</span></a></td>
+      <td class="wide"><span class="cut" title=${rights?.join("; ")}>${rights?.join("; ") || "none"}</span></td>
       <td class="number">${keys.length}</td>
-      <td class="time" title=${used && fullTime(used)}>${used ? ago(used) : "never"}</td>
+      <td class="time" title=${used && fullTime(used)}>${used ? relativeTime(used) : "never"}</td>
     `;
   };
   return html`
@@ -202,22 +203,22 @@ export function Users({ route, session }) {
           <label class="search"><span class="hidden">Find a user</span><${Icon} name="search" />
             <input type="search" placeholder="Find a user" value=${text} onInput=${(event) => setText(event.target.value)} /></label>
         `}
-        ${may(session, "ManageUsers") && html`<button onClick=${() => setDialog("add")}><${Icon} name="plus" /> New user</button>`}
+        ${hasPermission(session, "ManageUsers") && html`<button onClick=${() => setDialog("add")}><${Icon} name="plus" /> New user</button>`}
       </header>
-      <${Waiting} loaded=${users}>${(all) => {
-        if (!all.length) return html`<${Empty} icon="users" title="No users yet"><p>Give each person and program a user, so that each can be stopped alone.</p><//>`;
-        if (!shown.length) return html`<${Empty} icon="search" title="No user has this in the name" />`;
-        return html`<${Rows} label="Users" columns=${COLUMNS} count=${shown.length} row=${row} keyOf=${(index) => shown[index].name} resetKey=${text} />
+      <${WhenLoaded} loaded=${users}>${(all) => {
+        if (!all.length) return html`<${Empty} icon="users" title="No users yet"><p>Create a user for each person and application, so that you can revoke their access separately.</p><//>`;
+        if (!shown.length) return html`<${Empty} icon="search" title="No matching users" />`;
+        return html`<${VirtualTable} label="Users" columns=${COLUMNS} count=${shown.length} row=${row} keyOf=${(index) => shown[index].name} resetKey=${text} />
           <footer class="foot"><span>${plural(all.length, "user")}</span></footer>`;
       }}<//>
       ${dialog === "add" && html`
         <${FormDialog} title="New user" action="Create" onSubmit=${add} onClose=${() => setDialog(null)}>
           <label>Name<input name="name" required maxlength="64" autocapitalize="off" spellcheck="false" autofocus /></label>
-          <${RightsFields} all="Everything in buckets of its own, which it can create" none="Nothing yet: it gets policies or groups next" isNarrow />
+          <${PermissionFields} all="Create buckets, with full access to those buckets" none="None yet: attach policies or groups afterwards" isNarrow />
         <//>
       `}
-      ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${() => { setDialog(null); go(["users"], { show: dialog.next }); }} />`}
-      ${open && html`<${User} key=${open.name} user=${open} session=${session} onChange=${users.reload} onClose=${() => go(["users"])} />`}
+      ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${() => { setDialog(null); navigate(["users"], { show: dialog.next }); }} />`}
+      ${open && html`<${User} key=${open.name} user=${open} session=${session} onChange=${users.reload} onClose=${() => navigate(["users"])} />`}
     </main>
   `;
 }

@@ -1,8 +1,8 @@
-// Calls to the server. Each has the header that only pages of the console can send.
+// Requests to the server. Each request has the `x-console` header, which only the console's own pages can send.
 
-import { sentence } from "./format.js";
+import { toSentence } from "./format.js";
 
-export class Failure extends Error {
+export class ApiError extends Error {
   constructor(status, code, message) {
     super(message);
     this.status = status;
@@ -10,163 +10,167 @@ export class Failure extends Error {
   }
 }
 
-// Called when the session has ended.
-let ended = () => {};
-export const onEnd = (handler) => { ended = handler; };
+// The handler that is called when the server rejects the session.
+let handleSessionExpired = () => {};
+export const onSessionExpired = (handler) => { handleSessionExpired = handler; };
 
-// A proxy may serve the console below a path, which the server needs for the cookie.
-export const HEADERS = { "x-console": new URL(".", location.href).pathname };
+// The header carries the console's path. The server needs it for the cookie if a proxy serves the console under a
+// subpath.
+export const CONSOLE_HEADERS = { "x-console": new URL(".", location.href).pathname };
 
-// The JSON of a response, null if it has none. Raises Failure. `body`: a value, sent as JSON.
-export async function call(method, path, body, { headers, signal } = {}) {
+// Sends a request with `body` as JSON. Returns the response's JSON, or null if it is empty. Throws ApiError on failure.
+export async function callApi(method, path, body, { headers, signal } = {}) {
   let response;
   try {
     response = await fetch(`api${path}`, {
       method,
       signal,
-      headers: { ...HEADERS, ...headers },
+      headers: { ...CONSOLE_HEADERS, ...headers },
       body: body === undefined ? undefined : JSON.stringify(body),
     });
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    throw new Failure(0, "NoConnection", "The server cannot be reached. Check the connection and try again.");
+    throw new ApiError(0, "NoConnection", "The server cannot be reached. Check the connection and try again.");
   }
   const text = await response.text();
-  return result(response.status, text);
+  return parseResponse(response.status, text);
 }
 
-// The value of a response, or its Failure.
-export function result(status, text) {
+// Returns the JSON of a response body, or throws ApiError for an error status.
+export function parseResponse(status, text) {
   let value = null;
   try {
     value = text ? JSON.parse(text) : null;
   } catch {
-    if (status < 400) throw new Failure(status, "BadResponse", "The server sent a response that is not valid.");
+    if (status < 400) throw new ApiError(status, "BadResponse", "The server sent an invalid response.");
   }
   if (status < 400) return value;
-  if (status === 401) ended();
-  const failure = new Failure(status, value?.code ?? "Error", sentence(value?.message ?? `The server returned error ${status}`));
-  throw Object.assign(failure, { operation: value?.operation }); // of a transaction
+  if (status === 401) handleSessionExpired();
+  const failure = new ApiError(status, value?.code ?? "Error", toSentence(value?.message ?? `The server returned error ${status}`));
+  throw Object.assign(failure, { operation: value?.operation }); // the index of a transaction's failed operation
 }
 
-// The result of slow work on the operator port, whose failure may come after the status 200.
-export async function postSlow(path, body, signal) {
-  const done = await call("POST", path, body, { signal }).catch((error) => {
-    if (error instanceof Failure || error.name === "AbortError") throw error;
-    throw new Failure(0, "NoConnection", "The connection was lost, so the result is not known. Try again.");
+// Posts a long-running request to the operator port. The server may report a failure in the body, after sending status
+// 200.
+export async function postLongRunning(path, body, signal) {
+  const done = await callApi("POST", path, body, { signal }).catch((error) => {
+    if (error instanceof ApiError || error.name === "AbortError") throw error;
+    throw new ApiError(0, "NoConnection", "The connection was lost, so the result is unknown. Try again.");
   });
-  if (done.error) throw new Failure(done.error.status, done.error.code, sentence(done.error.message));
+  if (done.error) throw new ApiError(done.error.status, done.error.code, toSentence(done.error.message));
   return done;
 }
 
-// For `catch`: the value `none` if there is no such thing yet.
-export const orNone = (none) => (error) => {
-  if (error.status === 404 && error.code !== "NoSuchBucket") return none;
+// Returns a `catch` handler that turns a 404 into `fallback`, unless the bucket itself is missing.
+export const defaultIfNotFound = (fallback) => (error) => {
+  if (error.status === 404 && error.code !== "NoSuchBucket") return fallback;
   throw error;
 };
 
-export const iam = (Action, parameters) => call("POST", "/iam", { Action, ...parameters });
+export const callIam = (Action, parameters) => callApi("POST", "/iam", { Action, ...parameters });
 
-// Whether the session may do an action of administrators, such as `ReadStatus`.
-export const may = (session, action) => session.actions.includes(`trilith:${action}`);
+// Returns whether the session may perform an administrative action, such as `ReadStatus`.
+export const hasPermission = (session, action) => session.actions.includes(`trilith:${action}`);
 
-// A list from XML: empty ones have no items to tell that they are lists.
-export const listed = (value) => (Array.isArray(value) ? value : []);
+// Returns a list that was converted from XML as an array. An empty XML list arrives as an empty string.
+export const asArray = (value) => (Array.isArray(value) ? value : []);
 
-// All pages of a list of IAM.
-export async function all(action, field, parameters = {}) {
+// Calls a paginated IAM action, and returns the items in `field` from all pages.
+export async function listAllIam(action, field, parameters = {}) {
   const found = [];
   let Marker;
   do {
-    const page = await iam(action, { ...parameters, MaxItems: "1000", ...(Marker && { Marker }) });
-    found.push(...listed(page[field]));
+    const page = await callIam(action, { ...parameters, MaxItems: "1000", ...(Marker && { Marker }) });
+    found.push(...asArray(page[field]));
     Marker = page.IsTruncated === "true" ? page.Marker : undefined;
   } while (Marker);
   return found;
 }
 
-const encoded = encodeURIComponent; // also of slashes, because browsers would shorten a/../b
+const encode = encodeURIComponent; // also encodes slashes, because browsers would normalize a/../b
 
-export const bucketPath = (bucket, rest = "") => `/rest/buckets/${encoded(bucket)}${rest}`;
-export const objectPath = (bucket, key) => bucketPath(bucket, `/objects/${encoded(key)}`);
-export const s3Path = (bucket, key, query) => `/s3/${encoded(bucket)}${key ? `/${encoded(key)}` : ""}?${query}`;
+export const bucketPath = (bucket, rest = "") => `/rest/buckets/${encode(bucket)}${rest}`;
+export const objectPath = (bucket, key) => bucketPath(bucket, `/objects/${encode(key)}`);
+export const s3Path = (bucket, key, query) => `/s3/${encode(bucket)}${key ? `/${encode(key)}` : ""}?${query}`;
 
-export function query(parameters) {
+export function queryString(parameters) {
   const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== null && value !== "");
   return given.length ? `?${new URLSearchParams(given)}` : "";
 }
 
-const REACH_MS = 5000;
-let reached; // the promise of `reachedOrigin`
+const PROBE_TIMEOUT_MS = 5000;
+let reachableOrigin; // the cached result of `findReachableOrigin`
 
-// Whether an address leads to this cluster's object port. Outside a container, another server may have the port's number.
+// Returns whether `origin` is this cluster's object port. Outside a container, another server may use the same port
+// number.
 const isObjectPort = (origin, cluster) =>
-  fetch(`${origin}/.well-known/trilith/ports.json?cluster=${cluster}`, { signal: AbortSignal.timeout(REACH_MS) })
+  fetch(`${origin}/.well-known/trilith/ports.json?cluster=${cluster}`, { signal: AbortSignal.timeout(PROBE_TIMEOUT_MS) })
     .then((response) => response.json())
     .then((found) => found.cluster_id === cluster && found.serves === "object")
     .catch(() => false);
 
-// The address at which this browser reaches the object port and accepts its certificate; '' if there is none.
-export function reachedOrigin({ origins, cluster_id: cluster }) {
-  reached ??= (async () => {
+// Returns the origin at which this browser reaches the object port and trusts its certificate, or '' if there is none.
+export function findReachableOrigin({ origins, cluster_id: cluster }) {
+  reachableOrigin ??= (async () => {
     for (const origin of origins) if (await isObjectPort(origin, cluster)) return origin;
     return "";
   })();
-  return reached;
+  return reachableOrigin;
 }
 
-// Without an origin, the console relays the object.
-async function linkAt(origin, wanted) {
-  const { url } = await call("POST", "/links", { ...wanted, origin });
+// Returns a presigned link at `origin`. If `origin` is empty, the link goes through the console's relay.
+async function createLinkAt(origin, wanted) {
+  const { url } = await callApi("POST", "/links", { ...wanted, origin });
   return origin ? url : new URL("..", location.href).href + url.slice(1);
 }
 
-// A link to an object that others can use.
-export async function link(bucket, key, more) {
-  const endpoint = await call("GET", "/endpoint");
-  return linkAt(endpoint.is_public ? endpoint.url : await reachedOrigin(endpoint), { bucket, key, ...more });
+// Returns a presigned link to an object, for other people to use.
+export async function createSharedLink(bucket, key, more) {
+  const endpoint = await callApi("GET", "/endpoint");
+  return createLinkAt(endpoint.is_public ? endpoint.url : await findReachableOrigin(endpoint), { bucket, key, ...more });
 }
 
-// A link for this browser itself.
-export async function ownLink(bucket, key, more) {
-  return linkAt(await (reached ?? reachedOrigin(await call("GET", "/endpoint"))), { bucket, key, ...more });
+// Returns a presigned link to an object, for previews and downloads in this browser.
+export async function createBrowserLink(bucket, key, more) {
+  return createLinkAt(await (reachableOrigin ?? findReachableOrigin(await callApi("GET", "/endpoint"))), { bucket, key, ...more });
 }
 
-export const CUSTOMER_KEY = "This object is encrypted with a client's own key, so only that client can read it.";
+export const SSE_C_MESSAGE = "This object is encrypted with a customer-provided key (SSE-C), so the console cannot read it.";
 
-// The metadata of an object. Fails if the console cannot read its content.
-export async function readable(bucket, key, version) {
-  const about = await call("GET", `${objectPath(bucket, key)}?metadata${version ? `&version=${encodeURIComponent(version)}` : ""}`);
-  if (about.encryption?.mode === "SSE-C") throw new Error(CUSTOMER_KEY);
-  if (about.archived && !about.restored_until) throw new Error("This object is in an archive. Open it and restore it first.");
+// Returns the metadata of an object. Throws if the content cannot be read because it is archived or uses SSE-C.
+export async function getReadableMetadata(bucket, key, version) {
+  const about = await callApi("GET", `${objectPath(bucket, key)}?metadata${version ? `&version=${encodeURIComponent(version)}` : ""}`);
+  if (about.encryption?.mode === "SSE-C") throw new Error(SSE_C_MESSAGE);
+  if (about.archived && !about.restored_until) throw new Error("This object is archived. Open it and restore it first.");
   return about;
 }
 
 const SSE = "x-amz-server-side-encryption";
 
-// The headers of a PUT that copies the object with this metadata. By itself, a copy inherits neither class nor encryption.
+// Returns the headers of a PUT that copies an object. They repeat the storage class and the encryption, which a copy
+// does not inherit.
 export function copyHeaders({ bucket, key, encryption, storage_class: storageClass }) {
   return {
-    "x-copy-source": `${encoded(bucket)}/${encoded(key)}`,
+    "x-copy-source": `${encode(bucket)}/${encode(key)}`,
     ...(storageClass && { "x-amz-storage-class": storageClass }),
     ...(encryption && { [SSE]: encryption.key ? "aws:kms" : "AES256" }),
     ...(encryption?.key && { [`${SSE}-aws-kms-key-id`]: encryption.key }),
   };
 }
 
-// All keys with a prefix, a thousand at a time.
-export async function* keysBelow(bucket, prefix, signal) {
+// Yields all keys with a prefix, in arrays of up to 1,000.
+export async function* listKeyPages(bucket, prefix, signal) {
   let cursor;
   do {
-    const page = await call("GET", bucketPath(bucket, `/objects${query({ prefix, limit: 1000, cursor })}`), undefined, { signal });
+    const page = await callApi("GET", bucketPath(bucket, `/objects${queryString({ prefix, limit: 1000, cursor })}`), undefined, { signal });
     yield page.objects.map(({ key }) => key);
     cursor = page.cursor;
   } while (cursor);
 }
 
-// Let the browser save an object as a file.
+// Starts the browser's download of an object.
 export async function download(bucket, key, version) {
-  await readable(bucket, key, version);
+  await getReadableMetadata(bucket, key, version);
   const save_as = key.split("/").filter(Boolean).pop() ?? key;
-  location.assign(await ownLink(bucket, key, { version, save_as, expires_s: 300 }));
+  location.assign(await createBrowserLink(bucket, key, { version, save_as, expires_s: 300 }));
 }

@@ -1,10 +1,10 @@
-// A line chart over time that follows the colours of the page.
+// A time-series line chart that uses the colours of the page's theme.
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 
 const HEIGHT = 150;
-const BINARY = Array.from({ length: 60 }, (_, power) => 2 ** power); // distances of lines for sizes
-const STEPS_S = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 43200]; // distances of times
+const POWERS_OF_TWO = Array.from({ length: 60 }, (_, power) => 2 ** power); // grid intervals for an axis of byte sizes
+const STEPS_S = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 43200]; // tick intervals for the time axis
 
 const dark = matchMedia("(prefers-color-scheme: dark)");
 
@@ -18,11 +18,11 @@ function useTheme() {
   return theme;
 }
 
-// Colours as the page has them now. A canvas cannot use variables of CSS.
-function colours(element) {
+// Returns the theme's current colours as RGB values, because a canvas cannot use CSS variables.
+function themeColours(element) {
   const probe = document.createElement("i");
   element.append(probe);
-  const found = Object.fromEntries(["accent", "second", "soft", "line"].map((name) => {
+  const found = Object.fromEntries(["accent", "second", "muted", "line"].map((name) => {
     probe.style.color = `var(--${name})`;
     return [name, getComputedStyle(probe).color];
   }));
@@ -30,16 +30,16 @@ function colours(element) {
   return found;
 }
 
-// The labels of the time axis: with seconds, unless all are whole minutes.
-function clocks(times) {
+// Returns the labels of the time axis. They include seconds unless all ticks fall on whole minutes.
+function timeLabels(times) {
   const parts = { hour: "2-digit", minute: "2-digit", ...(times.some((time) => time % 60) && { second: "2-digit" }) };
   return times.map((time) => new Date(time * 1000).toLocaleTimeString([], parts));
 }
 
-const fill = (colour) => colour.replace(/^rgb\((.*)\)$/, "rgba($1, 0.12)");
+const fillColour = (colour) => colour.replace(/^rgb\((.*)\)$/, "rgba($1, 0.12)");
 
-// `data`: the times in Unix seconds, then the values of each of `names`, null for none. `format` makes a text of a value.
-// `isSize`: they are bytes.
+// `data` holds an array of times in Unix seconds, then an array of values for each of `names` (null for a gap).
+// `format` turns a value into text. `isSize` means that the values are bytes.
 export function Chart({ title, names, data, format, isSize }) {
   const box = useRef();
   const plot = useRef();
@@ -48,9 +48,9 @@ export function Chart({ title, names, data, format, isSize }) {
   const theme = useTheme();
 
   useEffect(() => {
-    const colour = colours(box.current);
+    const colour = themeColours(box.current);
     const strokes = [colour.accent, colour.second];
-    const axis = { stroke: colour.soft, grid: { stroke: colour.line, width: 1 }, ticks: { show: false }, font: "12px system-ui" };
+    const axis = { stroke: colour.muted, grid: { stroke: colour.line, width: 1 }, ticks: { show: false }, font: "12px system-ui" };
     const options = {
       width: box.current.clientWidth,
       height: HEIGHT,
@@ -59,10 +59,10 @@ export function Chart({ title, names, data, format, isSize }) {
       cursor: { points: { size: 6 }, drag: { x: false, y: false } },
       scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.15, 0.001)] } },
       axes: [
-        { ...axis, grid: { show: false }, size: 24, space: 90, incrs: STEPS_S, values: (_, times) => clocks(times) },
-        { ...axis, size: 74, space: 40, ...(isSize && { incrs: BINARY }), values: (_, values) => values.map(format) },
+        { ...axis, grid: { show: false }, size: 24, space: 90, incrs: STEPS_S, values: (_, times) => timeLabels(times) },
+        { ...axis, size: 74, space: 40, ...(isSize && { incrs: POWERS_OF_TWO }), values: (_, values) => values.map(format) },
       ],
-      series: [{}, ...names.map((label, index) => ({ label, stroke: strokes[index], width: 2, spanGaps: true, points: { show: false }, fill: index ? undefined : fill(strokes[0]) }))],
+      series: [{}, ...names.map((label, index) => ({ label, stroke: strokes[index], width: 2, spanGaps: true, points: { show: false }, fill: index ? undefined : fillColour(strokes[0]) }))],
     };
     plot.current = new window.uPlot(options, latest.current, box.current);
     const watcher = new ResizeObserver(() => plot.current.setSize({ width: box.current.clientWidth, height: HEIGHT }));

@@ -1,8 +1,8 @@
 // The endpoint of the cluster, and how to point common clients at it.
 
 import { html, useState } from "../vendor/preact.js";
-import { call, reachedOrigin } from "./api.js";
-import { Copied, CopyButton, Waiting, useLoaded } from "./fields.js";
+import { callApi, findReachableOrigin } from "./api.js";
+import { CopyButton, CopyField, WhenLoaded, useLoaded } from "./fields.js";
 
 const CLIENTS = {
   "AWS CLI": ({ url, region }) => `export AWS_ENDPOINT_URL=${url}
@@ -31,14 +31,14 @@ console.log((await s3.send(new ListBucketsCommand())).Buckets);`,
 const isLocal = (url) => /^https?:\/\/(localhost|127\.[\d.]+|\[::1\])(:|$)/.test(url);
 
 export function Connect() {
-  const found = useLoaded((signal) => call("GET", "/endpoint", undefined, { signal }), []);
-  const isUnreachable = useLoaded(async () => found.data?.is_public === false && !await reachedOrigin(found.data), [found.data]).data;
+  const found = useLoaded((signal) => callApi("GET", "/endpoint", undefined, { signal }), []);
+  const isUnreachable = useLoaded(async () => found.data?.is_public === false && !await findReachableOrigin(found.data), [found.data]).data;
   const [client, setClient] = useState("AWS CLI");
   return html`
-    <${Waiting} loaded=${found}>${(endpoint) => html`
+    <${WhenLoaded} loaded=${found}>${(endpoint) => html`
       <div class="connect">
-        <${Copied} label="Endpoint" text=${endpoint.url} />
-        ${isUnreachable && html`<p class="soft">This browser does not reach the store at this address. Use the address at which your container or proxy publishes the object port. An administrator can store it as s3.public_url.</p>`}
+        <${CopyField} label="Endpoint" text=${endpoint.url} />
+        ${isUnreachable && html`<p class="muted">This browser cannot reach the object port at this address. Use the address at which your container or proxy publishes the object port. An administrator can set that address as s3.public_url.</p>`}
         <div class="tabs" role="group" aria-label="Client">
           ${Object.keys(CLIENTS).map((name) => html`<button aria-pressed=${name === client ? "true" : "false"} onClick=${() => setClient(name)}>${name}</button>`)}
         </div>
@@ -46,7 +46,7 @@ export function Connect() {
           <pre class="code" tabindex="0" role="region" aria-label=${`For ${client}`}>${CLIENTS[client](endpoint)}</pre>
           <${CopyButton} quiet text=${CLIENTS[client](endpoint)} />
         </div>
-        <small>Put in an access key and its secret key.${isLocal(endpoint.url) && " This address works only on this machine."}</small>
+        <small>Replace ACCESS_KEY and SECRET_KEY with your credentials.${isLocal(endpoint.url) && " This address works only on this machine."}</small>
       </div>
     `}<//>
   `;

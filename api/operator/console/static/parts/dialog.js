@@ -1,22 +1,22 @@
-// Dialogs on the browser's own `dialog` element, which keeps the focus inside and closes with Escape.
+// Dialogs built on the native `dialog` element, which traps the focus and closes on Escape.
 
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { Icon } from "./icons.js";
 import { Notices } from "./notices.js";
 
-// `title` is its heading. `side`: as a panel at the edge instead of the middle.
+// A modal dialog. With `side`, it is a panel at the edge of the window instead of a box in the centre.
 export function Dialog({ title, side, wide, onClose, children }) {
   const element = useRef();
   useEffect(() => {
     const dialog = element.current;
     dialog.showModal();
     if (!dialog.querySelector("[autofocus]")) dialog.querySelector("form :is(input, select, textarea)")?.focus();
-    return () => dialog.close(); // which gives the focus back
+    return () => dialog.close(); // closing returns the focus to the previous element
   }, []);
-  const pressed = (event) => event.target === element.current && onClose(); // on the backdrop
+  const closeOnBackdrop = (event) => event.target === element.current && onClose(); // the target is the dialog itself only for a click on the backdrop
   return html`
     <dialog ref=${element} class=${side ? "side" : wide ? "wide" : ""} aria-label=${title}
-      onCancel=${(event) => { event.preventDefault(); onClose(); }} onMouseDown=${pressed}>
+      onCancel=${(event) => { event.preventDefault(); onClose(); }} onMouseDown=${closeOnBackdrop}>
       <article>
         <header>
           <h2 title=${title}>${title}</h2>
@@ -29,7 +29,8 @@ export function Dialog({ title, side, wide, onClose, children }) {
   `;
 }
 
-// A form in a dialog. `onSubmit` may fail: the dialog then stays and shows why. With `stays`, it also stays after a success.
+// A dialog with a form. If `onSubmit` throws, the dialog stays open and shows the error. With `stays`, it also stays
+// open after a success.
 export function FormDialog({ title, action, danger, wide, stays, disabled, onSubmit, onClose, children }) {
   const [state, setState] = useState({});
   async function submit(event) {
@@ -59,5 +60,5 @@ export function FormDialog({ title, action, danger, wide, stays, disabled, onSub
   `;
 }
 
-// Ask before something that cannot be undone.
+// A confirmation dialog for an action that cannot be undone.
 export const Confirm = ({ children, ...rest }) => html`<${FormDialog} danger ...${rest}><p>${children}</p><//>`;

@@ -1,12 +1,12 @@
-// Small pieces of pages: loading data, text to copy, empty and failed states.
+// Shared building blocks of pages: data loading, copy buttons, and empty and error states.
 
 import { html, useCallback, useEffect, useRef, useState } from "../vendor/preact.js";
-import { sentence } from "./format.js";
+import { toSentence } from "./format.js";
 import { Icon } from "./icons.js";
 
-// { data, error, reload } of an asynchronous function. It runs again when `keys` change, and what was loaded stays until
-// then, unless it is about something else: that is what the first key tells. `every_ms`: also after this time, while the
-// page is visible.
+// Runs the async function `load`, and returns { data, error, reload }. It runs again when `keys` change, and every
+// `every_ms` while the page is visible. The previous data stays visible during a reload, unless the first key changed:
+// that key identifies what is being loaded.
 export function useLoaded(load, keys, every_ms) {
   const [state, setState] = useState({});
   const [subject] = keys;
@@ -34,17 +34,17 @@ export function useLoaded(load, keys, every_ms) {
   return { data, error, reload: useCallback(() => setRound((number) => number + 1), []) };
 }
 
-// What stands for a page or section that has no data yet.
-export function Waiting({ loaded, children }) {
+// Renders `children(data)` once the data has loaded. Until then, it renders a loading indicator or the error.
+export function WhenLoaded({ loaded, children }) {
   if (loaded.data !== undefined) return children(loaded.data);
   if (!loaded.error) return html`<p class="empty" aria-busy="true">Loading…</p>`;
-  return html`<${Problem} error=${loaded.error} retry=${loaded.reload} />`;
+  return html`<${LoadError} error=${loaded.error} retry=${loaded.reload} />`;
 }
 
-export const Problem = ({ error, retry }) => html`
+export const LoadError = ({ error, retry }) => html`
   <div class="empty ${error.code === "AccessDenied" ? "denied" : ""}" role="alert">
     <${Icon} name="alert" />
-    <strong>${error.code === "AccessDenied" ? "Your key has no right to see this" : "This could not be loaded"}</strong>
+    <strong>${error.code === "AccessDenied" ? "You do not have permission to view this" : "This could not be loaded"}</strong>
     <p>${error.message}</p>
     ${retry && error.code !== "AccessDenied" && html`<button class="secondary" onClick=${retry}>Try again</button>`}
   </div>
@@ -54,21 +54,22 @@ export const Empty = ({ icon, title, children }) => html`
   <div class="empty"><${Icon} name=${icon} /><strong>${title}</strong>${children}</div>
 `;
 
-// A list of objects, each with a `key` and a `message` that says what is wrong with it.
-export const Problems = ({ title, items }) => html`
+// An error box that lists objects. Each item has the object's `key` and an error `message`.
+export const ObjectErrors = ({ title, items }) => html`
   <div class="problem" role="alert"><${Icon} name="alert" />
-    <div>${title}<ul tabindex="0">${items.map(({ key, message }) => html`<li><strong>${key}</strong>: ${sentence(message)}</li>`)}</ul></div>
+    <div>${title}<ul tabindex="0">${items.map(({ key, message }) => html`<li><strong>${key}</strong>: ${toSentence(message)}</li>`)}</ul></div>
   </div>
 `;
 
-// It follows the element that shows the text. `quiet`: only an icon.
+// A button that copies `text`. Place it directly after the element that shows the text. With `quiet`, it shows only an
+// icon.
 export function CopyButton({ text, quiet }) {
   const [done, setDone] = useState(false);
   async function copy(event) {
     const shown = event.currentTarget.previousElementSibling;
     try {
       await navigator.clipboard.writeText(text);
-    } catch { // without HTTPS, browsers have no clipboard for scripts
+    } catch { // browsers offer the clipboard API only over HTTPS
       if (shown.select) shown.select();
       else getSelection().selectAllChildren(shown);
       document.execCommand("copy");
@@ -82,17 +83,17 @@ export function CopyButton({ text, quiet }) {
   `;
 }
 
-// A text with a button that copies it.
-export const Copied = ({ label, text }) => html`
+// A read-only field with a button that copies its text.
+export const CopyField = ({ label, text }) => html`
   <label>${label}
-    <span class="copied">
+    <span class="copy-field">
       <input readonly aria-label=${label} value=${text} onFocus=${(event) => event.target.select()} />
       <${CopyButton} text=${text} />
     </span>
   </label>
 `;
 
-// A button that lets somebody choose files. `onFiles` gets the input.
+// A button that opens the file picker. `onFiles` receives the input element.
 export function FileButton({ className, multiple, folder, onFiles, children }) {
   const input = useRef();
   return html`
@@ -101,8 +102,8 @@ export function FileButton({ className, multiple, folder, onFiles, children }) {
   `;
 }
 
-// A message of the server, with its commands as code.
-export const Sentence = ({ text }) => html`<span>${sentence(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</span>`;
+// Renders a message from the server as a sentence, with the text between backticks formatted as code.
+export const ServerMessage = ({ text }) => html`<span>${toSentence(text).split("`").map((part, at) => (at % 2 ? html`<code>${part}</code>` : part))}</span>`;
 
 export const Badge = ({ kind = "", title, children }) => html`<span class="badge ${kind}" title=${title}>${children}</span>`;
 

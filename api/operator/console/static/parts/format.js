@@ -1,8 +1,8 @@
-// Numbers, sizes and times for people.
+// Formats numbers, sizes and times for display.
 
 const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
-export function size(bytes) {
+export function formatSize(bytes) {
   if (bytes === null || bytes === undefined) return "";
   let unit = 0;
   let value = bytes;
@@ -14,12 +14,12 @@ export function size(bytes) {
   return `${value.toFixed(digits)} ${bytes === 1 ? "byte" : UNITS[unit]}`;
 }
 
-export const count = (number) => number.toLocaleString("en");
+export const formatCount = (number) => number.toLocaleString("en");
 
-export const plural = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
+export const plural = (number, one, many = `${one}s`) => `${formatCount(number)} ${number === 1 ? one : many}`;
 
-// A message of the server as a sentence. A name such as chunk-1 keeps its case.
-export const sentence = (text) => text.replace(/^[a-z](?=[a-z]*([ :,]|$))/, (first) => first.toUpperCase()) + (/[.!?]$/.test(text) ? "" : ".");
+// Capitalizes a message from the server and ends it with a period. A leading name such as chunk-1 keeps its case.
+export const toSentence = (text) => text.replace(/^[a-z](?=[a-z]*([ :,]|$))/, (first) => first.toUpperCase()) + (/[.!?]$/.test(text) ? "" : ".");
 
 const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "medium" });
 const FULL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
@@ -27,15 +27,15 @@ const TIME = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-di
 
 export const fullTime = (when) => FULL.format(new Date(when));
 
-// The time for today, else the day.
-export function when(text) {
+// Formats a timestamp as the time of day if it is today, and otherwise as a date.
+export function shortTime(text) {
   if (!text) return "";
   const date = new Date(text);
   return date.toDateString() === new Date().toDateString() ? `Today, ${TIME.format(date)}` : DAY.format(date);
 }
 
-// How long ago, or in how long, in the largest fitting unit.
-export function ago(text, now = Date.now()) {
+// Formats a timestamp relative to now, such as "3 days ago" or "in 2 hours", in the largest unit that fits.
+export function relativeTime(text, now = Date.now()) {
   const seconds = (new Date(text).getTime() - now) / 1000;
   const steps = [["day", 86400], ["hour", 3600], ["minute", 60]];
   const [unit, length] = steps.find(([, each]) => Math.abs(seconds) >= each) ?? ["second", 1];
@@ -51,5 +51,5 @@ export function duration(seconds) {
 
 export const milliseconds = (value) => (value >= 1000 ? `${+(value / 1000).toFixed(1)} s` : `${+value.toFixed(value < 10 ? 1 : 0)} ms`);
 
-// The part of a key after the folder, with the slash of a folder.
-export const lastName = (key) => key.slice(key.lastIndexOf("/", key.length - 2) + 1);
+// Returns the last path segment of a key. A folder keeps its trailing slash.
+export const baseName = (key) => key.slice(key.lastIndexOf("/", key.length - 2) + 1);

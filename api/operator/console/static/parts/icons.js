@@ -1,5 +1,5 @@
-// Icons, drawn here as lines of a 24 x 24 grid. They are decoration: the text beside them, or the label of the button,
-// says the same.
+// Line icons on a 24 x 24 grid. They are hidden from screen readers, because the adjacent text or the button's label
+// has the same meaning.
 
 import { html } from "../vendor/preact.js";
 
@@ -44,7 +44,7 @@ export const Icon = ({ name }) => html`
   <svg class="icon" viewBox="0 0 24 24" aria-hidden="true"><path d=${PATHS[name]} /></svg>
 `;
 
-// The stones of the logo.
+// The Trilith logo: two upright stones and a lintel.
 export const Logo = () => html`
   <svg class="logo" viewBox="0 0 32 32" aria-hidden="true"><path d="M3 6h26v6.5H3zM6 14.5h6V27H6zM20 14.5h6V27h-6z" /></svg>
 `;

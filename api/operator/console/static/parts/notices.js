@@ -1,4 +1,4 @@
-// Short messages at the edge of the page. Screen readers read them when they appear.
+// Toast messages at the bottom of the page. Screen readers announce them when they appear.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Icon } from "./icons.js";
@@ -7,29 +7,30 @@ const SHOWN_MS = 5000;
 
 let notices = [];
 const watchers = new Set();
-let last = 0;
+let lastId = 0;
 
-const change = (next) => {
+const setNotices = (next) => {
   notices = next;
   watchers.forEach((watcher) => watcher(notices));
 };
-const remove = (id) => change(notices.filter((notice) => notice.id !== id));
+const remove = (id) => setNotices(notices.filter((notice) => notice.id !== id));
 
-// Say that something is done. Errors stay until they are closed.
+// Shows a toast message. Success messages disappear automatically, and errors stay until the user closes them.
 export function notify(text, kind = "good") {
-  const id = (last += 1);
-  change([...notices.slice(-3), { id, text, kind }]);
+  const id = (lastId += 1);
+  setNotices([...notices.slice(-3), { id, text, kind }]);
   if (kind === "good") setTimeout(remove, SHOWN_MS, id);
 }
 
-export const failed = (error) => {
+export const notifyError = (error) => {
   if (error.name !== "AbortError" && error.status !== 401) notify(error.message, "bad");
 };
 
-// Each open dialog has them too, because it covers all else. It leaves out earlier ones, which would hide its buttons.
+// Renders the toast messages. Each open dialog renders them too, because it covers the page. A dialog omits messages
+// from before it opened, which would hide its buttons.
 export function Notices() {
   const [shown, setShown] = useState(notices);
-  const [earlier] = useState(last);
+  const [earlier] = useState(lastId);
   useEffect(() => {
     watchers.add(setShown);
     return () => watchers.delete(setShown);

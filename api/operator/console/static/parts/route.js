@@ -1,20 +1,21 @@
-// The page is in the part of the URL after `#`: `#/buckets/photos/2026/?show=cat.jpg`.
+// Client-side routing. The route is in the URL fragment, for example `#/buckets/photos/2026/?show=cat.jpg`.
 
 import { useEffect, useState } from "../vendor/preact.js";
 
 const encode = (text) => encodeURIComponent(text).replaceAll("%2F", "/");
 
-// The address of a page. `names`: the first is the page, the last may have slashes.
-export function to(names, parameters = {}) {
+// Returns the URL fragment of a page. The first of `names` selects the page, and the last may contain slashes.
+export function routeUrl(names, parameters = {}) {
   const given = Object.entries(parameters).filter(([, value]) => value);
   const query = given.length ? `?${new URLSearchParams(given)}` : "";
   return `#/${names.map(encode).join("/")}${query}`;
 }
 
-export const go = (names, parameters) => { location.hash = to(names, parameters); };
+export const navigate = (names, parameters) => { location.hash = routeUrl(names, parameters); };
 
-// { page, name, rest, query }: of `#/buckets/photos/2026/`, `name` is `photos` and `rest` is `2026/`.
-function parse(hash) {
+// Parses a URL fragment into { page, name, rest, query }. For `#/buckets/photos/2026/`, `name` is `photos` and `rest`
+// is `2026/`.
+function parseRoute(hash) {
   const [path, query = ""] = hash.replace(/^#\/?/, "").split("?");
   const [page, name = "", ...rest] = path.split("/");
   try {
@@ -30,9 +31,9 @@ function parse(hash) {
 }
 
 export function useRoute() {
-  const [route, setRoute] = useState(() => parse(location.hash));
+  const [route, setRoute] = useState(() => parseRoute(location.hash));
   useEffect(() => {
-    const changed = () => setRoute(parse(location.hash));
+    const changed = () => setRoute(parseRoute(location.hash));
     addEventListener("hashchange", changed);
     return () => removeEventListener("hashchange", changed);
   }, []);

@@ -2,7 +2,7 @@
 
 import { html, useState } from "../vendor/preact.js";
 
-// `least`: the fewest copies. `hint` is about the coding.
+// `least` is the minimum number of copies. `hint` is additional help text for erasure coding.
 export function SchemeFields({ copies, coded, least = 1, hint = "" }) {
   const [isCoded, setCoded] = useState(Boolean(coded));
   const option = (value, name, text) => html`
@@ -11,15 +11,15 @@ export function SchemeFields({ copies, coded, least = 1, hint = "" }) {
   return html`
     <fieldset class="options">
       <legend class="hidden">How objects are stored</legend>
-      ${option(false, "Copies", "Each object is stored whole on several disks")}
-      ${option(true, "Erasure coding", "Objects of 1 MiB or more are cut into fragments, which takes less space")}
+      ${option(false, "Copies", "A full copy of each object is stored on several disks")}
+      ${option(true, "Erasure coding", "Objects of 1 MiB or more are split into fragments, which need less space")}
     </fieldset>
     ${isCoded
       ? html`<label key="coded">Data and parity fragments<input name="coded" required placeholder="4+2" defaultValue=${coded} spellcheck="false" autocapitalize="off" />
-          <small>4+2 needs six disks, of which any two may be lost. ${hint}</small></label>`
+          <small>4+2 needs six disks, and survives the loss of any two. ${hint}</small></label>`
       : html`<label key="copies">Number of copies<input type="number" name="copies" min=${least} required defaultValue=${copies ?? 3} /></label>`}
   `;
 }
 
-// { copies } or { coded }, as the server takes them.
+// Returns { copies } or { coded } from the form, in the format that the server accepts.
 export const schemeOf = (form) => (form.has("coded") ? { coded: form.get("coded").trim() } : { copies: Number(form.get("copies")) });

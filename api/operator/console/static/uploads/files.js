@@ -1,31 +1,31 @@
-// The files that somebody dropped or chose, with their paths in folders.
+// Collects the files that the user dropped or picked, with their relative paths.
 
 const entryFile = (entry) => new Promise((resolve, reject) => { entry.file(resolve, reject); });
 
-async function* below(entry, path) {
+async function* walkEntry(entry, path) {
   if (entry.isFile) {
     yield { file: await entryFile(entry), name: path + entry.name };
     return;
   }
   const reader = entry.createReader();
-  for (;;) { // a hundred entries at a time
+  for (;;) { // readEntries returns at most 100 entries per call
     const entries = await new Promise((resolve, reject) => { reader.readEntries(resolve, reject); });
     if (!entries.length) return;
-    for (const inner of entries) yield* below(inner, `${path}${entry.name}/`);
+    for (const inner of entries) yield* walkEntry(inner, `${path}${entry.name}/`);
   }
 }
 
-// [{ file, name }] of a drop, which may have folders.
+// Returns [{ file, name }] for a drop, including the files in dropped folders.
 export async function filesOfDrop(transfer) {
-  const entries = [...transfer.items].map((item) => item.webkitGetAsEntry?.()).filter(Boolean); // before any wait
+  const entries = [...transfer.items].map((item) => item.webkitGetAsEntry?.()).filter(Boolean); // must run before the first await
   const plain = [...transfer.files].map((file) => ({ file, name: file.name }));
   if (!entries.length) return plain;
   const found = [];
-  for (const entry of entries) for await (const each of below(entry, "")) found.push(each);
+  for (const entry of entries) for await (const each of walkEntry(entry, "")) found.push(each);
   return found;
 }
 
-// The same of an input, which is emptied, so that the same file can be chosen again.
+// Returns [{ file, name }] for a file input, and clears the input so that the same file can be picked again.
 export function filesOfInput(input) {
   const found = [...input.files].map((file) => ({ file, name: file.webkitRelativePath || file.name }));
   input.value = "";

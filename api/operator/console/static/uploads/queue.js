@@ -1,23 +1,24 @@
-// All uploads of this page. A few run at a time; a file never replaces an object unless somebody says so.
+// The upload queue of this page. A few uploads run concurrently. An upload never overwrites an object unless the user
+// confirms it.
 
-import { transfer } from "./transfer.js";
+import { uploadFile } from "./transfer.js";
 
 const PARALLEL = 3;
 
-// An upload: { id, bucket, key, file, state, sent, reason }, with the state waiting, running, done, taken (the name is
-// in use) or failed.
+// Each upload is { id, bucket, key, file, state, sent, reason }. The state is waiting, running, done, failed, or
+// conflict (an object with that key exists).
 let uploads = [];
 let running = 0;
-let last = 0;
+let lastId = 0;
 const watchers = new Set();
 const storedWatchers = new Set();
-let isTold = false;
+let isNotifyScheduled = false;
 
-function changed() { // at most once per frame, however many parts report progress
-  if (isTold) return;
-  isTold = true;
+function notifyWatchers() { // notifies the watchers at most once per animation frame
+  if (isNotifyScheduled) return;
+  isNotifyScheduled = true;
   requestAnimationFrame(() => {
-    isTold = false;
+    isNotifyScheduled = false;
     watchers.forEach((watcher) => watcher([...uploads]));
   });
 }
@@ -28,30 +29,30 @@ export function watch(watcher) {
   return () => watchers.delete(watcher);
 }
 
-// Call the watcher after files are stored in a bucket: once for many that end together.
+// Calls `watcher` after uploads to `bucket` finish. Uploads that finish close together cause a single call.
 export function onStored(bucket, watcher) {
   let timer;
-  const later = (stored) => {
+  const scheduleCall = (stored) => {
     if (stored.bucket !== bucket) return;
     clearTimeout(timer);
     timer = setTimeout(watcher, 300);
   };
-  storedWatchers.add(later);
+  storedWatchers.add(scheduleCall);
   return () => {
     clearTimeout(timer);
-    storedWatchers.delete(later);
+    storedWatchers.delete(scheduleCall);
   };
 }
 
 export function addUploads(bucket, folder, files) {
   for (const { file, name } of files) {
-    uploads.push({ id: (last += 1), bucket, key: folder + name, file, state: "waiting", sent: 0, aborter: new AbortController() });
+    uploads.push({ id: (lastId += 1), bucket, key: folder + name, file, state: "waiting", sent: 0, aborter: new AbortController() });
   }
-  changed();
-  fill();
+  notifyWatchers();
+  startWaitingUploads();
 }
 
-function fill() {
+function startWaitingUploads() {
   for (const upload of uploads) {
     if (running >= PARALLEL) return;
     if (upload.state === "waiting") run(upload);
@@ -62,32 +63,32 @@ async function run(upload) {
   running += 1;
   upload.state = "running";
   const on = {
-    progress: (bytes) => { upload.sent = bytes; changed(); },
-    wait: (reason) => { upload.reason = reason; changed(); },
+    progress: (bytes) => { upload.sent = bytes; notifyWatchers(); },
+    wait: (reason) => { upload.reason = reason; notifyWatchers(); },
   };
   try {
-    await transfer(upload, upload.aborter.signal, on);
+    await uploadFile(upload, upload.aborter.signal, on);
     upload.state = "done";
     upload.sent = upload.file.size;
     storedWatchers.forEach((watcher) => watcher(upload));
   } catch (error) {
-    upload.state = error.status === 412 ? "taken" : "failed";
+    upload.state = error.status === 412 ? "conflict" : "failed";
     upload.reason = error.message;
   }
   running -= 1;
-  changed();
-  fill();
+  notifyWatchers();
+  startWaitingUploads();
 }
 
 export function retry(upload, replaces = false) {
   Object.assign(upload, { state: "waiting", sent: 0, reason: null, replaces, aborter: new AbortController() });
-  changed();
-  fill();
+  notifyWatchers();
+  startWaitingUploads();
 }
 
 export function remove(chosen) {
-  const gone = new Set(chosen);
-  gone.forEach((upload) => upload.aborter.abort());
-  uploads = uploads.filter((upload) => !gone.has(upload));
-  changed();
+  const removed = new Set(chosen);
+  removed.forEach((upload) => upload.aborter.abort());
+  uploads = uploads.filter((upload) => !removed.has(upload));
+  notifyWatchers();
 }

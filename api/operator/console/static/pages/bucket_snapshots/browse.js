@@ -1,48 +1,49 @@
-// A bucket as it was at the point `at` of the URL, folder by folder. It is read through the alias of that point.
+// Browses a bucket as of the snapshot or time in the URL parameter `at`. Objects are read through the bucket alias of
+// that point.
 
 import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, call, copyHeaders, download, objectPath, query, readable } from "../../parts/api.js";
+import { bucketPath, callApi, copyHeaders, download, getReadableMetadata, objectPath, queryString } from "../../parts/api.js";
 import { Dialog, FormDialog } from "../../parts/dialog.js";
-import { Badge, Empty, Problem, Waiting, useLoaded } from "../../parts/fields.js";
-import { fullTime, lastName, plural, size, when } from "../../parts/format.js";
+import { Badge, Empty, LoadError, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { baseName, formatSize, fullTime, plural, shortTime } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
-import { failed, notify } from "../../parts/notices.js";
-import { go, to } from "../../parts/route.js";
-import { Rows } from "../../parts/rows.js";
-import { Facts } from "../objects/details.js";
+import { notify, notifyError } from "../../parts/notices.js";
+import { navigate, routeUrl } from "../../parts/route.js";
+import { VirtualTable } from "../../parts/virtual_table.js";
+import { ObjectProperties } from "../objects/details.js";
 import { useListing } from "../objects/listing.js";
 import { Preview, kindOf } from "../objects/preview.js";
 import { Zip } from "../objects/zip.js";
 import { Restore } from "./jobs.js";
-import { PastPath, pointName } from "./points.js";
+import { TimelineBreadcrumbs, pointName } from "./points.js";
 
 const COLUMNS = [
   { name: "Name" },
   { name: "Size", className: "number" },
   { name: "Changed", className: "time" },
-  { name: html`<span class="hidden">Download</span>`, className: "action spare" },
+  { name: html`<span class="hidden">Download</span>`, className: "action desktop-only" },
 ];
 
-function FormerObject({ bucket, alias, objectKey, onClose }) {
-  const [isAsking, setAsking] = useState(false);
-  const about = useLoaded((signal) => call("GET", `${objectPath(alias, objectKey)}?metadata`, undefined, { signal }), [objectKey]);
-  async function bringBack() {
-    await call("PUT", objectPath(bucket, objectKey), undefined, { headers: copyHeaders({ ...(await readable(alias, objectKey)), bucket: alias }) });
-    notify(`${lastName(objectKey)} is back in ${bucket}.`);
+function SnapshotObject({ bucket, alias, objectKey, onClose }) {
+  const [isDialogOpen, setDialogOpen] = useState(false);
+  const about = useLoaded((signal) => callApi("GET", `${objectPath(alias, objectKey)}?metadata`, undefined, { signal }), [objectKey]);
+  async function restoreObject() {
+    await callApi("PUT", objectPath(bucket, objectKey), undefined, { headers: copyHeaders({ ...(await getReadableMetadata(alias, objectKey)), bucket: alias }) });
+    notify(`${baseName(objectKey)} was restored to ${bucket}.`);
   }
   return html`
-    <${Dialog} side title=${lastName(objectKey)} onClose=${onClose}>
-      <${Waiting} loaded=${about}>${(found) => html`
+    <${Dialog} side title=${baseName(objectKey)} onClose=${onClose}>
+      <${WhenLoaded} loaded=${about}>${(found) => html`
         <${Preview} bucket=${alias} entry=${found} />
         <div class="actions">
-          <button onClick=${() => download(alias, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
-          <button class="secondary" onClick=${() => setAsking(true)}><${Icon} name="restore" /> Bring it back</button>
+          <button onClick=${() => download(alias, objectKey).catch(notifyError)}><${Icon} name="download" /> Download</button>
+          <button class="secondary" onClick=${() => setDialogOpen(true)}><${Icon} name="restore" /> Restore object</button>
         </div>
-        <${Facts} about=${found} />
+        <${ObjectProperties} about=${found} />
       `}<//>
-      ${isAsking && html`
-        <${FormDialog} title="Bring it back" action="Bring it back" onSubmit=${bringBack} onClose=${() => setAsking(false)}>
-          <p>If ${bucket} has an object <strong class="break">${objectKey}</strong>, this one replaces it.</p>
+      ${isDialogOpen && html`
+        <${FormDialog} title="Restore object" action="Restore object" onSubmit=${restoreObject} onClose=${() => setDialogOpen(false)}>
+          <p>If <strong class="break">${objectKey}</strong> exists in ${bucket}, it will be overwritten.</p>
         <//>
       `}
     <//>
@@ -53,42 +54,42 @@ function Folder({ bucket, folder, at, point: { alias, time }, shown }) {
   const { entries, done, error, near, reload } = useListing(alias, folder, "", false);
   const row = (index) => {
     const entry = entries[index];
-    const name = lastName(entry.key) || entry.key;
-    const target = entry.folder ? to(["past", bucket, entry.key], { at }) : to(["past", bucket, folder], { at, show: entry.key });
+    const name = baseName(entry.key) || entry.key;
+    const target = entry.folder ? routeUrl(["past", bucket, entry.key], { at }) : routeUrl(["past", bucket, folder], { at, show: entry.key });
     return html`
       <td><a class="main name" href=${target} title=${name}><${Icon} name=${entry.folder ? "folder" : kindOf(entry).icon} /><span>${name}</span></a></td>
-      <td class="number">${!entry.folder && size(entry.size)}</td>
-      <td class="time">${!entry.folder && when(entry.created)}</td>
-      <td class="action spare">${!entry.folder && html`
-        <button class="quiet" aria-label=${`Download ${name}`} title="Download" onClick=${() => download(alias, entry.key).catch(failed)}><${Icon} name="download" /></button>
+      <td class="number">${!entry.folder && formatSize(entry.size)}</td>
+      <td class="time">${!entry.folder && shortTime(entry.created)}</td>
+      <td class="action desktop-only">${!entry.folder && html`
+        <button class="quiet" aria-label=${`Download ${name}`} title="Download" onClick=${() => download(alias, entry.key).catch(notifyError)}><${Icon} name="download" /></button>
       `}</td>
     `;
   };
-  let content = html`<${Rows} label="Objects" columns=${COLUMNS} count=${entries.length} total=${done ? entries.length : -1}
+  let content = html`<${VirtualTable} label="Objects" columns=${COLUMNS} count=${entries.length} total=${done ? entries.length : -1}
     row=${row} keyOf=${(index) => entries[index].key} onNear=${near} resetKey=${alias + folder} />`;
-  if (error && !entries.length) content = html`<${Problem} error=${error} retry=${reload} />`;
-  else if (!entries.length) content = done ? html`<${Empty} icon="folder" title="Nothing was here then" />` : html`<p class="empty" aria-busy="true">Loading…</p>`;
+  if (error && !entries.length) content = html`<${LoadError} error=${error} retry=${reload} />`;
+  else if (!entries.length) content = done ? html`<${Empty} icon="folder" title="No objects at that time" />` : html`<p class="empty" aria-busy="true">Loading…</p>`;
   return html`
     ${content}
     <footer class="foot">
       <span>${entries.length > 0 && `${plural(entries.length, "entry", "entries")}${done ? "" : ", more below"}`}</span>
       ${error && entries.length > 0 && html`<button class="link" onClick=${reload}>The rest could not be loaded. Try again</button>`}
-      <span class="soft">${bucket} as of ${fullTime(time)}</span>
+      <span class="muted">${bucket} as of ${fullTime(time)}</span>
     </footer>
-    ${shown && html`<${FormerObject} key=${shown} bucket=${bucket} alias=${alias} objectKey=${shown} onClose=${() => go(["past", bucket, folder], { at })} />`}
+    ${shown && html`<${SnapshotObject} key=${shown} bucket=${bucket} alias=${alias} objectKey=${shown} onClose=${() => navigate(["past", bucket, folder], { at })} />`}
   `;
 }
 
 export function Browse({ route: { name: bucket, rest: folder, query: { at = "", show } } }) {
   const [dialog, setDialog] = useState(null);
-  const point = useLoaded((signal) => call("GET", bucketPath(bucket, `/alias${query({ at })}`), undefined, { signal }), [at]);
+  const point = useLoaded((signal) => callApi("GET", bucketPath(bucket, `/alias${queryString({ at })}`), undefined, { signal }), [at]);
   const names = folder.split("/").slice(0, -1);
-  const below = [pointName(at), ...names].map((name, depth) => [name, to(["past", bucket, names.slice(0, depth).map((each) => `${each}/`).join("")], { at })]);
+  const below = [pointName(at), ...names].map((name, depth) => [name, routeUrl(["past", bucket, names.slice(0, depth).map((each) => `${each}/`).join("")], { at })]);
   const close = () => setDialog(null);
   return html`
     <main class="full">
       <header class="title">
-        <${PastPath} bucket=${bucket} below=${below} />
+        <${TimelineBreadcrumbs} bucket=${bucket} below=${below} />
         <${Badge} kind="warn">read-only<//>
         ${point.data && html`
           <div class="actions">
@@ -97,9 +98,9 @@ export function Browse({ route: { name: bucket, rest: folder, query: { at = "", 
           </div>
         `}
       </header>
-      <${Waiting} loaded=${point}>${(found) => html`<${Folder} bucket=${bucket} folder=${folder} at=${at} point=${found} shown=${show} />`}<//>
+      <${WhenLoaded} loaded=${point}>${(found) => html`<${Folder} bucket=${bucket} folder=${folder} at=${at} point=${found} shown=${show} />`}<//>
       ${dialog === "zip" && html`<${Zip} bucket=${point.data.alias} folder=${folder} chosen=${{ keys: [], prefixes: [folder] }} onClose=${close} />`}
-      ${dialog === "restore" && html`<${Restore} bucket=${bucket} point=${at} folder=${folder} onStart=${() => go(["timeline", bucket])} onClose=${close} />`}
+      ${dialog === "restore" && html`<${Restore} bucket=${bucket} point=${at} folder=${folder} onStart=${() => navigate(["timeline", bucket])} onClose=${close} />`}
     </main>
   `;
 }

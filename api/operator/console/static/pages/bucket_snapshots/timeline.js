@@ -1,23 +1,23 @@
-// The timeline of a bucket: its snapshots and its history, the newest first, and what can be done with each.
+// The timeline of a bucket: its history and its snapshots, newest first, with the actions for each.
 
 import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, call } from "../../parts/api.js";
+import { bucketPath, callApi } from "../../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../../parts/dialog.js";
-import { Copied, Empty, Waiting, useLoaded } from "../../parts/fields.js";
-import { ago, fullTime, plural, size } from "../../parts/format.js";
+import { CopyField, Empty, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { formatSize, fullTime, plural, relativeTime } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify } from "../../parts/notices.js";
-import { to } from "../../parts/route.js";
+import { routeUrl } from "../../parts/route.js";
 import { Clone, Jobs, Restore } from "./jobs.js";
-import { Keeping } from "./keeping.js";
-import { PastPath, pointName } from "./points.js";
+import { SnapshotSettings } from "./snapshot_settings.js";
+import { TimelineBreadcrumbs, pointName } from "./points.js";
 
 const RELOAD_MS = 10000;
-const FIRST_AGO_MS = 600000; // The field for a time starts with ten minutes ago.
+const DEFAULT_AGE_MS = 600000; // The time field defaults to ten minutes ago.
 const SHOWN = 20; // The page shows this many snapshots until the user asks for all.
 
 // Formats a time as the value of a datetime-local field.
-const local = (time) => new Date(time - 60000 * new Date(time).getTimezoneOffset()).toISOString().slice(0, 19);
+const toLocalInputValue = (time) => new Date(time - 60000 * new Date(time).getTimezoneOffset()).toISOString().slice(0, 19);
 
 function Actions({ bucket, point, open }) {
   const name = pointName(point);
@@ -25,17 +25,17 @@ function Actions({ bucket, point, open }) {
     <button class="quiet" aria-label=${label} title=${title} onClick=${() => open({ kind, point })}><${Icon} name=${icon} />${word}</button>
   `;
   return html`
-    <a class="quiet" role="button" href=${to(["past", bucket, ""], { at: point })} aria-label=${`Browse ${name}`}><${Icon} name="folder" />Browse</a>
-    <a class="quiet" role="button" href=${to(["diff", bucket], { from: point })} aria-label=${`Changes since ${name}`} title="What has changed since"><${Icon} name="diff" />Changes</a>
+    <a class="quiet" role="button" href=${routeUrl(["past", bucket, ""], { at: point })} aria-label=${`Browse ${name}`}><${Icon} name="folder" />Browse</a>
+    <a class="quiet" role="button" href=${routeUrl(["diff", bucket], { from: point })} aria-label=${`Changes since ${name}`} title="Show the changes since then"><${Icon} name="diff" />Changes</a>
     ${button("alias", "share", "Alias", "Read it with an S3 client", `Alias of ${name}`)}
     ${button("clone", "copy", "Clone", "Clone into a new bucket", `Clone ${name}`)}
-    ${button("restore", "restore", "Restore", "Bring the bucket back to this state", `Restore ${name}`)}
+    ${button("restore", "restore", "Restore", "Restore the bucket to this state", `Restore ${name}`)}
   `;
 }
 
 function AnyTime({ bucket, history, open }) {
   const since = Date.parse(history.since);
-  const [typed, setTyped] = useState(() => local(Math.max(since, Date.now() - FIRST_AGO_MS)));
+  const [typed, setTyped] = useState(() => toLocalInputValue(Math.max(since, Date.now() - DEFAULT_AGE_MS)));
   const time = Math.max(Date.parse(typed), since); // The field has whole seconds, so its value may be just before `since`.
   const isKept = Date.parse(typed) + 1000 > since && time <= Math.max(since, Date.now());
   return html`
@@ -43,7 +43,7 @@ function AnyTime({ bucket, history, open }) {
       <span><strong>Any time</strong><small>since ${fullTime(history.since)}</small></span>
       <input type="datetime-local" step="1" aria-label="Time" aria-invalid=${isKept ? undefined : "true"} value=${typed} onInput=${(event) => setTyped(event.target.value)} />
       <span class="buttons">
-        ${isKept ? html`<${Actions} bucket=${bucket} point=${new Date(time).toISOString()} open=${open} /><span class="gap" />` : html`<small role="status">The history does not have this time.</small>`}
+        ${isKept ? html`<${Actions} bucket=${bucket} point=${new Date(time).toISOString()} open=${open} /><span class="gap" />` : html`<small role="status">This time is outside the history.</small>`}
       </span>
     </li>
   `;
@@ -51,8 +51,8 @@ function AnyTime({ bucket, history, open }) {
 
 const Snapshot = ({ bucket, snapshot: { label, created, scheduled, held_bytes: held }, open }) => html`
   <li>
-    <span><strong>${label}</strong><small>${fullTime(created)}, ${ago(created)}${scheduled ? ", by the schedule" : ""}</small></span>
-    <span class="soft unbroken" title="Replaced and deleted objects that it keeps">holds ${size(held)}</span>
+    <span><strong>${label}</strong><small>${fullTime(created)}, ${relativeTime(created)}${scheduled ? ", by the schedule" : ""}</small></span>
+    <span class="muted nowrap" title="Size of the overwritten and deleted objects that this snapshot keeps">holds ${formatSize(held)}</span>
     <span class="buttons">
       <${Actions} bucket=${bucket} point=${label} open=${open} />
       <button class="quiet" aria-label=${`Remove ${label}`} onClick=${() => open({ kind: "remove", point: label })}><${Icon} name="trash" />Remove</button>
@@ -64,10 +64,10 @@ function Points({ bucket, past: { snapshots, history, kept_objects: objects, kep
   const [shown, setShown] = useState(SHOWN);
   return html`
     <section class="card">
-      <header><h2>Snapshots and history</h2>${objects > 0 && html`<span class="soft">They keep ${plural(objects, "former object")}, ${size(bytes)}</span>`}</header>
+      <header><h2>Snapshots and history</h2>${objects > 0 && html`<span class="muted">They keep ${plural(objects, "overwritten or deleted object")}, ${formatSize(bytes)}</span>`}</header>
       ${!snapshots.length && !history ? html`
-        <${Empty} icon="clock" title="Nothing to go back to yet">
-          <p>A snapshot keeps the bucket as it is now. It takes space only for what is replaced or deleted later.</p>
+        <${Empty} icon="clock" title="No snapshots yet">
+          <p>A snapshot keeps the bucket as it is now. It uses space only for objects that are later overwritten or deleted.</p>
         <//>
       ` : html`
         <ol class="timeline" aria-label="Timeline">
@@ -81,11 +81,11 @@ function Points({ bucket, past: { snapshots, history, kept_objects: objects, kep
 }
 
 function Alias({ bucket, point, onClose }) {
-  const found = useLoaded((signal) => call("GET", bucketPath(bucket, `/alias?${new URLSearchParams({ at: point })}`), undefined, { signal }), [point]);
+  const found = useLoaded((signal) => callApi("GET", bucketPath(bucket, `/alias?${new URLSearchParams({ at: point })}`), undefined, { signal }), [point]);
   return html`
     <${Dialog} title="Read it with an S3 client" onClose=${onClose}>
-      <${Waiting} loaded=${found}>${({ alias }) => html`<${Copied} label="Alias" text=${alias} />`}<//>
-      <p class="soft">Use the alias in place of the bucket's name. It is a read-only bucket that shows ${bucket} as of ${pointName(point)}.</p>
+      <${WhenLoaded} loaded=${found}>${({ alias }) => html`<${CopyField} label="Alias" text=${alias} />`}<//>
+      <p class="muted">Use the alias in place of the bucket's name. It is a read-only bucket that shows ${bucket} as of ${pointName(point)}.</p>
     <//>
   `;
 }
@@ -93,29 +93,29 @@ function Alias({ bucket, point, onClose }) {
 export function Timeline({ route: { name: bucket } }) {
   const [{ kind, point, prefix }, open] = useState({});
   const [round, setRound] = useState(0);
-  const past = useLoaded((signal) => call("GET", bucketPath(bucket, "/snapshots"), undefined, { signal }), [bucket, round], RELOAD_MS);
+  const past = useLoaded((signal) => callApi("GET", bucketPath(bucket, "/snapshots"), undefined, { signal }), [bucket, round], RELOAD_MS);
   const changed = () => setRound((number) => number + 1);
   const close = () => open({});
   async function take(form) {
-    const { label } = await call("POST", bucketPath(bucket, "/snapshots"), { label: form.get("label").trim() });
-    notify(`The snapshot ${label} is taken.`);
+    const { label } = await callApi("POST", bucketPath(bucket, "/snapshots"), { label: form.get("label").trim() });
+    notify(`The snapshot ${label} was created.`);
     changed();
   }
   async function remove() {
-    await call("DELETE", bucketPath(bucket, `/snapshots/${encodeURIComponent(point)}`));
-    notify(`The snapshot ${point} is removed.`);
+    await callApi("DELETE", bucketPath(bucket, `/snapshots/${encodeURIComponent(point)}`));
+    notify(`The snapshot ${point} was removed.`);
     changed();
   }
   return html`
     <main>
       <header class="title">
-        <${PastPath} bucket=${bucket} />
+        <${TimelineBreadcrumbs} bucket=${bucket} />
         <button onClick=${() => open({ kind: "take" })}><${Icon} name="plus" /> Take a snapshot</button>
       </header>
       <${Jobs} bucket=${bucket} round=${round} onUndo=${(label, below) => open({ kind: "restore", point: label, prefix: below })} />
-      <${Waiting} loaded=${past}>${(found) => html`
+      <${WhenLoaded} loaded=${past}>${(found) => html`
         <${Points} bucket=${bucket} past=${found} open=${open} />
-        <${Keeping} bucket=${bucket} past=${found} onChange=${changed} />
+        <${SnapshotSettings} bucket=${bucket} past=${found} onChange=${changed} />
       `}<//>
       ${kind === "take" && html`
         <${FormDialog} title="Take a snapshot" action="Take" onSubmit=${take} onClose=${close}>
@@ -123,8 +123,8 @@ export function Timeline({ route: { name: bucket } }) {
         <//>
       `}
       ${kind === "remove" && html`
-        <${Confirm} title="Remove the snapshot" action="Remove for good" onSubmit=${remove} onClose=${close}>
-          The objects that only <strong>${point}</strong> keeps will be gone, and its alias stops working.
+        <${Confirm} title="Remove the snapshot" action="Remove permanently" onSubmit=${remove} onClose=${close}>
+          Objects that exist only in <strong>${point}</strong> will be deleted, and the snapshot's alias will stop working.
         <//>
       `}
       ${kind === "alias" && html`<${Alias} bucket=${bucket} point=${point} onClose=${close} />`}

@@ -1,25 +1,25 @@
-// The last good backup of each destination, and the command that makes a full one if there is none.
+// Shows the last successful backup at each destination, and suggests a command if there is no full backup.
 
 import { html } from "../../vendor/preact.js";
-import { may } from "../../parts/api.js";
+import { hasPermission } from "../../parts/api.js";
 import { Badge, CopyButton } from "../../parts/fields.js";
 import { duration } from "../../parts/format.js";
-import { to } from "../../parts/route.js";
+import { routeUrl } from "../../parts/route.js";
 
 const COMMAND = "trilith backup add FOLDER --full --every 1d";
 
-function contentOf({ full, outdated, lost_chunks: lost }) {
+function contentBadge({ full, outdated, lost_chunks: lost }) {
   if (full) return lost ? ["warn", "incomplete"] : ["good", "full"];
-  return ["warn", outdated ? "outdated metadata" : "only metadata"];
+  return ["warn", outdated ? "outdated metadata" : "metadata only"];
 }
 
 function Destination({ backup, paused, session }) {
   const { destination, age_s: age, every_s: every, progress, error } = backup;
-  const [kind, content] = contentOf(backup);
-  const opens = backup.full && !destination.includes("://") && may(session, "RestoreObjects");
+  const [kind, content] = contentBadge(backup);
+  const isBrowsable = backup.full && !destination.includes("://") && hasPermission(session, "RestoreObjects");
   return html`
     <tr>
-      <th scope="row" class="break">${opens ? html`<a href=${to(["backup"], { destination })} title="Browse it, and bring objects back">${destination}</a>` : destination}</th>
+      <th scope="row" class="break">${isBrowsable ? html`<a href=${routeUrl(["backup"], { destination })} title="Browse this backup and restore objects">${destination}</a>` : destination}</th>
       <td data-name="Last good backup"><span>${age === null ? (paused ? "none since the restore" : "none yet") : html`${duration(age)} old <${Badge} kind=${kind}>${content}<//>`}</span></td>
       <td data-name="Schedule">${every ? `every ${duration(every)}${paused ? ", paused" : ""}` : "none"}</td>
       <td data-name="Latest run" class="break">${progress === null ? error || (age === null ? "–" : "completed") : html`<progress aria-label="Backup" value=${progress} max="1" />`}</td>
@@ -37,7 +37,7 @@ export const Backups = ({ status: { backups, paused }, session }) => backups && 
       </table>
     `}
     ${!backups.some((one) => one.full || one.every_s || one.progress !== null) && html`
-      <p><${Badge} kind="warn">No full backup<//> This command, on a host of the cluster, makes one each day:</p>
+      <p><${Badge} kind="warn">No full backup<//> To create one every day, run this command on a host of the cluster:</p>
       <div class="snippet"><pre class="code" tabindex="0">${COMMAND}</pre><${CopyButton} quiet text=${COMMAND} /></div>
     `}
   </div>

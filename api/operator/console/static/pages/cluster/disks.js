@@ -1,17 +1,17 @@
 // The disks of all hosts, and what an administrator can do with each.
 
 import { html, useState } from "../../vendor/preact.js";
-import { ago, count, milliseconds, size } from "../../parts/format.js";
+import { formatCount, formatSize, milliseconds, relativeTime } from "../../parts/format.js";
 import { DiskChange } from "./disk_change.js";
-import { DiskState, Space, freeOf, placeOf } from "./hosts.js";
+import { DiskState, UsageBar, describeFreeSpace, describeLocation } from "./hosts.js";
 
-function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
-  if (!(percent > 0 && percent < 100)) return ended ? ago(ended) : "not yet";
+function describeScrub({ scrubbed_ms: ended, scrub_percent: percent }) {
+  if (!(percent > 0 && percent < 100)) return ended ? relativeTime(ended) : "not yet";
   const progress = `scrub is ${Math.floor(percent)} % done`;
-  return ended ? `${ago(ended)}; the next ${progress}` : `the first ${progress}`;
+  return ended ? `${relativeTime(ended)}; the next ${progress}` : `the first ${progress}`;
 }
 
-const toCompact = ({ packs }) => (packs?.expired_bytes ? `, ${size(packs.expired_bytes)} to compact` : "");
+const describeCompaction = ({ packs }) => (packs?.expired_bytes ? `, ${formatSize(packs.expired_bytes)} to compact` : "");
 
 function Actions({ disk, open }) {
   const button = (kind, text, label = text) => html`<button class="secondary" aria-label=${`${label} ${disk.name}`} onClick=${() => open({ kind, disk })}>${text}</button>`;
@@ -24,13 +24,13 @@ function Actions({ disk, open }) {
 
 const Disk = ({ disk, open }) => html`
   <tr>
-    <th scope="row"><span><span class="unbroken">${disk.name}</span> <small>${disk.host}</small></span><small class="break">${placeOf(disk)}</small></th>
-    <td data-name="State"><span><${DiskState} disk=${disk} />${disk.is_draining && disk.draining !== null && html`<small>${disk.draining ? `${count(disk.draining)} to copy` : "all copied"}</small>`}</span></td>
-    <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}${toCompact(disk)}</span></td>
-    <td data-name="Weight" class="number">${count(disk.weight)}</td>
-    <td data-name="Chunks" class="number">${disk.up && !disk.loading ? count(disk.chunks) : "unknown"}</td>
-    <td data-name="Response" class="number">${disk.latency_ms ? milliseconds(disk.latency_ms) : "–"}</td>
-    <td data-name="Verified">${disk.up ? scrubbed(disk) : "unknown"}</td>
+    <th scope="row"><span><span class="nowrap">${disk.name}</span> <small>${disk.host}</small></span><small class="break">${describeLocation(disk)}</small></th>
+    <td data-name="State"><span><${DiskState} disk=${disk} />${disk.is_draining && disk.draining !== null && html`<small>${disk.draining ? `${formatCount(disk.draining)} to copy` : "all copied"}</small>`}</span></td>
+    <td data-name="Space" class="space-used"><${UsageBar} disk=${disk} /><span>${describeFreeSpace(disk)}${describeCompaction(disk)}</span></td>
+    <td data-name="Weight" class="number">${formatCount(disk.weight)}</td>
+    <td data-name="Chunks" class="number">${disk.up && !disk.loading ? formatCount(disk.chunks) : "unknown"}</td>
+    <td data-name="Latency" class="number">${disk.latency_ms ? milliseconds(disk.latency_ms) : "–"}</td>
+    <td data-name="Verified">${disk.up ? describeScrub(disk) : "unknown"}</td>
     <td class="buttons">${open && html`<${Actions} disk=${disk} open=${open} />`}</td>
   </tr>
 `;
@@ -43,12 +43,12 @@ export function Disks({ disks, mayChange, onChange }) {
       <table class="stacked">
         <thead><tr>
           ${["Name", "State", "Space"].map((name) => html`<th scope="col">${name}</th>`)}
-          ${["Weight", "Chunks", "Response"].map((name) => html`<th scope="col" class="number">${name}</th>`)}
+          ${["Weight", "Chunks", "Latency"].map((name) => html`<th scope="col" class="number">${name}</th>`)}
           <th scope="col">Verified</th><td />
         </tr></thead>
         <tbody>${disks.map((disk) => html`<${Disk} key=${disk.name} disk=${disk} open=${mayChange && open} />`)}</tbody>
       </table>
-      ${mayChange && html`<p class="soft">Adding or replacing a disk needs a shell on its host: <code>trilith disk add FOLDER</code> or <code>trilith disk replace NAME</code></p>`}
+      ${mayChange && html`<p class="muted">To add or replace a disk, run a command on its host: <code>trilith disk add FOLDER</code> or <code>trilith disk replace NAME</code></p>`}
       ${chosen && html`<${DiskChange} ...${chosen} onChange=${onChange} onClose=${() => open()} />`}
     </section>
   `;

@@ -1,8 +1,8 @@
 // Recent events of the cluster: the newest first.
 
 import { html, useState } from "../../vendor/preact.js";
-import { call } from "../../parts/api.js";
-import { Badge, useLoaded, Waiting } from "../../parts/fields.js";
+import { callApi } from "../../parts/api.js";
+import { Badge, WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { fullTime } from "../../parts/format.js";
 
 const EVERY_MS = 5000;
@@ -21,18 +21,18 @@ const KINDS = {
 
 function Event({ event }) {
   const [kind, label] = KINDS[event.kind] ?? ["", "event"];
-  return html`<li><${Badge} kind=${kind}>${label}<//><span>${event.text}</span><span class="soft">${fullTime(event.at_ms)}</span></li>`;
+  return html`<li><${Badge} kind=${kind}>${label}<//><span>${event.text}</span><span class="muted">${fullTime(event.at_ms)}</span></li>`;
 }
 
 export function Events() {
-  const loaded = useLoaded((signal) => call("GET", "/operator/events", undefined, { signal }), [], EVERY_MS);
+  const loaded = useLoaded((signal) => callApi("GET", "/operator/events", undefined, { signal }), [], EVERY_MS);
   const [showsAll, setShowsAll] = useState(false);
   return html`
     <section class="card events">
       <h2>Events</h2>
-      <${Waiting} loaded=${loaded}>${({ process, events }) => html`
+      <${WhenLoaded} loaded=${loaded}>${({ process, events }) => html`
         ${events.length === 0
-          ? html`<p class="soft">No events since the API process ${process} started.</p>`
+          ? html`<p class="muted">No events since the API process ${process} started.</p>`
           : html`<ol>${(showsAll ? events : events.slice(0, SHOWN)).map((event) => html`<${Event} event=${event} />`)}</ol>`}
         ${events.length > SHOWN && html`<button class="secondary" onClick=${() => setShowsAll(!showsAll)}>${showsAll ? "Show fewer" : `Show all ${events.length}`}</button>`}
       `}<//>

@@ -1,8 +1,9 @@
-// The state of the cluster with its findings: problems first, then progress and advice. Facts that need no action are folded away.
+// The health of the cluster and its findings: problems first, then progress and advice. Informational findings are
+// collapsed.
 
 import { html } from "../../vendor/preact.js";
-import { CopyButton, Sentence } from "../../parts/fields.js";
-import { duration, fullTime, plural, size } from "../../parts/format.js";
+import { CopyButton, ServerMessage } from "../../parts/fields.js";
+import { duration, formatSize, fullTime, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 
 const STATES = {
@@ -10,9 +11,10 @@ const STATES = {
   degraded: ["warn", "alert", "Something needs attention"],
   unavailable: ["bad", "alert", "The cluster is unavailable"],
 };
-const PROGRESS = ["good", "check", "The cluster works, and is completing its redundancy"];
+const PROGRESS = ["good", "check", "The cluster works, and is restoring full redundancy"];
 
-// An API process of release 0.1.0 on the same port sends only sentences.
+// Returns the findings of a status. An API process of release 0.1.0 on the same port sends only the text lists
+// `reasons` and `notes`.
 const findingsOf = ({ findings, reasons, notes = [] }) =>
   findings ?? [...reasons.map((text) => ({ severity: "degraded", text })), ...notes.map((text) => ({ severity: "advice", text }))];
 
@@ -24,7 +26,7 @@ function Finding({ finding }) {
   const details = [start, host && `Host ${host}`, folder && `Folder ${folder}`].filter(Boolean);
   return html`
     <li>
-      <${Sentence} text=${text} />
+      <${ServerMessage} text=${text} />
       ${consequences.length > 0 && html`<ul>${consequences.map((line) => html`<li><small>${line}</small></li>`)}</ul>`}
       ${details.length > 0 && html`<small>${details.join(" · ")}</small>`}
       ${command && html`<div class="snippet"><pre class="code" tabindex="0">${command}</pre><${CopyButton} quiet text=${command} /></div>`}
@@ -36,17 +38,17 @@ const Findings = ({ list }) => list.length > 0 && html`<ul>${list.map((finding) 
 
 export function Repair({ repair: { step, chunks, checked, made, left, left_bytes: bytes, seconds_left: seconds } }) {
   const copies = (number) => plural(number, "copy", "copies");
-  if (step === "counting" && checked > 0 && checked !== chunks) return html`<p>Counting copies: ${plural(checked, "chunk")} checked so far</p>`;
+  if (step === "counting" && checked > 0 && checked !== chunks) return html`<p>Scanning replicas: ${plural(checked, "chunk")} checked so far</p>`;
   if (!left) return null;
   const verb = step === "moving" ? "Moving" : "Restoring";
-  if (!bytes) return html`<p>${verb}: ${copies(made)} made, the rest unknown</p>`;
+  if (!bytes) return html`<p>${verb}: ${copies(made)} done, remaining amount unknown</p>`;
   return html`
-    <p>${verb} ${copies(left)}, ${size(bytes)}${seconds === null ? "" : `: about ${duration(seconds)} left`}
+    <p>${verb} ${copies(left)}, ${formatSize(bytes)}${seconds === null ? "" : `: about ${duration(seconds)} left`}
       <progress aria-label="Repair" value=${made} max=${made + left} /></p>
   `;
 }
 
-export function Attention({ loaded: { data, error } }) {
+export function HealthSummary({ loaded: { data, error } }) {
   const status = error ? { state: "unavailable", reasons: [error.message] } : data;
   const { state, repair } = status;
   const findings = findingsOf(status);
@@ -62,7 +64,7 @@ export function Attention({ loaded: { data, error } }) {
       <${Findings} list=${progress} />
       ${repair && html`<${Repair} repair=${repair} />`}
       ${advice.length > 0 && html`<h3>Advice</h3><${Findings} list=${advice} />`}
-      ${facts.length > 0 && html`<details><summary>${plural(facts.length, "fact that needs", "facts that need")} no action</summary><${Findings} list=${facts} /></details>`}
+      ${facts.length > 0 && html`<details><summary>${plural(facts.length, "informational message")}</summary><${Findings} list=${facts} /></details>`}
     </section>
   `;
 }

@@ -2,7 +2,7 @@
 
 import { html } from "../../vendor/preact.js";
 import { Badge } from "../../parts/fields.js";
-import { plural, size } from "../../parts/format.js";
+import { formatSize, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 
 const HOST_STATES = { up: ["good", "up"], degraded: ["warn", "needs attention"], down: ["bad", "down"] };
@@ -14,28 +14,28 @@ export const DiskState = ({ disk }) => html`
   ${disk.bad > 0 && html` <${Badge} kind="bad">${plural(disk.bad, "corrupt copy", "corrupt copies")}<//>`}
 `;
 
-export function Space({ disk: { bytes_total: total, bytes_free: free } }) {
+export function UsageBar({ disk: { bytes_total: total, bytes_free: free } }) {
   const share = total ? 1 - free / total : 0;
   return html`<span class="bar" aria-hidden="true"><span class=${share > 0.9 ? "full" : ""} style=${{ width: `${100 * share}%` }} /></span>`;
 }
 
-export const freeOf = (disk) => disk.bytes_total > 0 && `${size(disk.bytes_free)} free of ${size(disk.bytes_total)}`;
+export const describeFreeSpace = (disk) => disk.bytes_total > 0 && `${formatSize(disk.bytes_free)} free of ${formatSize(disk.bytes_total)}`;
 
-export const placeOf = ({ folder, drive }) => [folder, drive].filter(Boolean).join(" on ");
+export const describeLocation = ({ folder, drive }) => [folder, drive].filter(Boolean).join(" on ");
 
-function Host({ host, disks, isAlone }) {
+function Host({ host, disks, isOnlyHost }) {
   const [kind, state] = HOST_STATES[host.state] ?? HOST_STATES.degraded;
   return html`
     <section class="card host" aria-label=${nameOf(host)}>
       <h3><${Icon} name="host" /><span>${nameOf(host)}</span><${Badge} kind=${kind}>${state}<//></h3>
-      ${!isAlone && host.needed && html`<p class="soft">Do not stop it: ${host.needed}.</p>`}
-      ${disks.length === 0 && html`<p class="soft">It has no disks.</p>`}
+      ${!isOnlyHost && host.needed && html`<p class="muted">Do not stop this host: ${host.needed}.</p>`}
+      ${disks.length === 0 && html`<p class="muted">This host has no disks.</p>`}
       <ul class="plain">${disks.map((disk) => html`
         <li key=${disk.name}>
           <span>${disk.name}</span>
-          <small>${disk.state !== "ok" || disk.is_draining || disk.bad > 0 ? html`<${DiskState} disk=${disk} />` : freeOf(disk)}</small>
-          <${Space} disk=${disk} />
-          <small class="break">${placeOf(disk)}</small>
+          <small>${disk.state !== "ok" || disk.is_draining || disk.bad > 0 ? html`<${DiskState} disk=${disk} />` : describeFreeSpace(disk)}</small>
+          <${UsageBar} disk=${disk} />
+          <small class="break">${describeLocation(disk)}</small>
         </li>
       `)}</ul>
     </section>
@@ -45,6 +45,6 @@ function Host({ host, disks, isAlone }) {
 export const Hosts = ({ status: { hosts = [], chunkds } }) => hosts.length > 0 && html`
   <h2 class="heading">${hosts.length === 1 ? "Host" : `${hosts.length} hosts`}</h2>
   <div class="hosts">
-    ${hosts.map((host) => html`<${Host} key=${host.name} host=${host} isAlone=${hosts.length === 1} disks=${chunkds.filter(({ name }) => host.disks.includes(name))} />`)}
+    ${hosts.map((host) => html`<${Host} key=${host.name} host=${host} isOnlyHost=${hosts.length === 1} disks=${chunkds.filter(({ name }) => host.disks.includes(name))} />`)}
   </div>
 `;

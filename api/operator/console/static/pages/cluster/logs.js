@@ -1,46 +1,46 @@
-// The logs of all hosts, their audit log, and the alerts that they have sent: the newest line first, with a filter.
+// The logs, audit log and sent alerts of all hosts, newest first, with a filter.
 
 import { html, useState } from "../../vendor/preact.js";
-import { call } from "../../parts/api.js";
-import { Badge, Empty, Waiting, useLoaded } from "../../parts/fields.js";
-import { to } from "../../parts/route.js";
+import { callApi } from "../../parts/api.js";
+import { Badge, Empty, WhenLoaded, useLoaded } from "../../parts/fields.js";
+import { routeUrl } from "../../parts/route.js";
 import { Warning } from "./trace.js";
 
 const SHOWN = 200;
 
-const details = (fields) => Object.entries(fields)
+const formatFields = (fields) => Object.entries(fields)
   .filter(([name]) => name !== "part")
   .map(([name, value]) => `${name}=${typeof value === "string" ? value : JSON.stringify(value)}`)
   .join("  ");
 
 const Row = ({ line }) => html`
   <tr>
-    <th scope="row"><div>${line.event}<br /><small class="soft">${details(line.fields)}</small></div></th>
+    <th scope="row"><div>${line.event}<br /><small class="muted">${formatFields(line.fields)}</small></div></th>
     <td data-name="Level">${line.level === "info" ? "info" : html`<${Badge} kind=${line.level === "warning" ? "warn" : "bad"}>${line.level}<//>`}</td>
     <td data-name="Process">${line.process}${line.host && ` on ${line.host}`}</td>
     <td data-name="Time">${new Date(line.time).toLocaleString()}</td>
   </tr>
 `;
 
-// By the second name in the URL. `query` selects the lines, and `about` says what they are.
+// The kinds of log, by the second segment of the route. `query` selects the lines, and `about` describes them.
 const KINDS = {
   "": { title: "Logs", query: "" },
   audit: {
     title: "Audit log",
     query: "&audit=true",
-    about: html`Every change and every refused request, unless <code>audit.enabled</code> is off. A refused request is a warning.`,
+    about: html`Records every change and every denied request, unless <code>audit.enabled</code> is off. Denied requests are logged as warnings.`,
   },
   alerts: {
     title: "Alerts",
     query: "&text=%22event%22%3A%22alert_",
-    about: html`The problems that were sent to the URL of <code>trilith settings set alerts.webhook=URL</code>. The overview has the present problems.`,
+    about: html`The alerts that were sent to the webhook, which you set with <code>trilith settings set alerts.webhook=URL</code>. For current problems, see the Overview page.`,
   },
 };
 
 export function Logs({ route }) {
   const kind = KINDS[route.name] ?? KINDS[""];
   const [query, setQuery] = useState(`limit=${SHOWN}`);
-  const loaded = useLoaded((signal) => call("GET", `/operator/logs?${query}${kind.query}`, undefined, { signal }), [query]);
+  const loaded = useLoaded((signal) => callApi("GET", `/operator/logs?${query}${kind.query}`, undefined, { signal }), [query]);
   function show(event) {
     event.preventDefault();
     setQuery(`${new URLSearchParams([["limit", SHOWN], ...new FormData(event.target)].filter(([, value]) => value))}`.replaceAll("+", "%20"));
@@ -52,28 +52,28 @@ export function Logs({ route }) {
       <header class="title">
         <h1>${kind.title}</h1>
         <div class="actions">
-          ${Object.entries(KINDS).map(([name, one]) => one !== kind && html`<a class="secondary" role="button" href=${to(["logs", name])}>${one.title}</a>`)}
+          ${Object.entries(KINDS).map(([name, one]) => one !== kind && html`<a class="secondary" role="button" href=${routeUrl(["logs", name])}>${one.title}</a>`)}
         </div>
       </header>
-      ${kind.about && html`<p class="soft">${kind.about}</p>`}
+      ${kind.about && html`<p class="muted">${kind.about}</p>`}
       <form class="card" onSubmit=${show}>
         <div class="pair">
           <label>Level<select name="level"><option value="">All</option><option value="warning">Warnings and errors</option><option value="error">Errors</option></select></label>
-          ${kind !== KINDS.alerts && html`<label>Text<input name="text" placeholder="Such as the id of a request" ...${field} /></label>`}
+          ${kind !== KINDS.alerts && html`<label>Text<input name="text" placeholder="Such as a request ID" ...${field} /></label>`}
           <label>Host<input name="host" placeholder="Any" ...${field} /></label>
           <label>Process<input name="process" placeholder="Such as chunk-2" ...${field} /></label>
         </div>
-        <div class="inline"><span class="soft" role="status">${loaded.data?.more && `The newest ${loaded.data.lines.length} lines`}</span><button>Show</button></div>
+        <div class="inline"><span class="muted" role="status">${loaded.data?.more && `The newest ${loaded.data.lines.length} lines`}</span><button>Show</button></div>
       </form>
-      <${Waiting} loaded=${loaded}>${({ lines, missing }) => html`
-        ${loaded.error && html`<${Warning}>These lines are not current: ${loaded.error.message}<//>`}
+      <${WhenLoaded} loaded=${loaded}>${({ lines, missing }) => html`
+        ${loaded.error && html`<${Warning}>These lines may be out of date: ${loaded.error.message}<//>`}
         ${missing.map((reason) => html`<${Warning}>Logs are missing from ${reason}<//>`)}
         ${lines.length ? html`
           <section class="card"><table class="stacked requests">
             <thead><tr><th scope="col">Event</th><th scope="col">Level</th><th scope="col">Process</th><th scope="col">Time</th></tr></thead>
             <tbody>${[...lines].reverse().map((line) => html`<${Row} line=${line} />`)}</tbody>
           </table></section>
-        ` : html`<${Empty} icon="search" title="No line matches" />`}
+        ` : html`<${Empty} icon="search" title="No matching log lines" />`}
       `}<//>
     </main>
   `;

@@ -1,10 +1,10 @@
 // Deletes objects and whole folders, a thousand at a time, with progress.
 
 import { html, useRef, useState } from "../../vendor/preact.js";
-import { bucketPath, call, keysBelow, s3Path } from "../../parts/api.js";
+import { bucketPath, callApi, listKeyPages, s3Path } from "../../parts/api.js";
 import { Dialog } from "../../parts/dialog.js";
 import { useLoaded } from "../../parts/fields.js";
-import { lastName, plural } from "../../parts/format.js";
+import { baseName, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { notify } from "../../parts/notices.js";
 
@@ -12,25 +12,25 @@ const BATCH = 1000;
 
 async function deleteKeys(bucket, keys, signal) {
   const objects = { Quiet: true, Object: keys.map((Key) => ({ Key })) };
-  const answer = await call("POST", s3Path(bucket, "", "delete"), objects, { signal });
+  const answer = await callApi("POST", s3Path(bucket, "", "delete"), objects, { signal });
   return answer?.Error ?? [];
 }
 
 async function* batches(bucket, { keys, prefixes }, signal) {
   for (let at = 0; at < keys.length; at += BATCH) yield keys.slice(at, at + BATCH);
-  for (const prefix of prefixes) yield* keysBelow(bucket, prefix, signal);
+  for (const prefix of prefixes) yield* listKeyPages(bucket, prefix, signal);
 }
 
-// `chosen`: { keys, prefixes }. `versioned`: the bucket keeps former versions.
+// The delete dialog. `chosen` is { keys, prefixes }. `versioned` means that the bucket keeps previous versions.
 export function Deletion({ bucket, chosen, versioned, onDone, onClose }) {
   const [state, setState] = useState({ deleted: 0 });
   const aborter = useRef(new AbortController());
-  const about = useLoaded((signal) => call("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
-  const otherwise = about.data?.keeps_past ? " What a snapshot or the history has stays there, and can be restored." : " This cannot be undone.";
+  const about = useLoaded((signal) => callApi("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
+  const unversionedHint = about.data?.keeps_past ? " Objects in a snapshot or in the history are kept there, and can be restored." : " This cannot be undone.";
   const { keys, prefixes } = chosen;
   const names = [
-    keys.length === 1 ? lastName(keys[0]) : keys.length && plural(keys.length, "object"),
-    prefixes.length === 1 ? `everything in ${lastName(prefixes[0]) || bucket}` : prefixes.length && `everything in ${plural(prefixes.length, "folder")}`,
+    keys.length === 1 ? baseName(keys[0]) : keys.length && plural(keys.length, "object"),
+    prefixes.length === 1 ? `everything in ${baseName(prefixes[0]) || bucket}` : prefixes.length && `everything in ${plural(prefixes.length, "folder")}`,
   ].filter(Boolean).join(" and ");
 
   async function run(event) {
@@ -66,7 +66,7 @@ export function Deletion({ bucket, chosen, versioned, onDone, onClose }) {
     <${Dialog} title="Delete" onClose=${close}>
       <form onSubmit=${run}>
         <p>Delete <strong class="break">${names}</strong>?
-          ${versioned ? " Former versions stay, and can be restored." : otherwise}</p>
+          ${versioned ? " Previous versions are kept, and can be restored." : unversionedHint}</p>
         ${state.busy && html`<progress aria-label="Deleting" /><p role="status">${plural(state.deleted, "object")} deleted</p>`}
         ${state.error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${state.error}</p>`}
         <footer>

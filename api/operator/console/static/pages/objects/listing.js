@@ -1,16 +1,16 @@
-// The content of a folder, page by page, in the order of names. If it fits into one page, folders are first.
+// Loads the content of a folder page by page, sorted by name. If everything fits in one page, folders come first.
 
 import { useCallback, useEffect, useRef, useState } from "../../vendor/preact.js";
-import { bucketPath, call, query } from "../../parts/api.js";
+import { bucketPath, callApi, queryString } from "../../parts/api.js";
 
 const LIMIT = 1000;
-const AHEAD = 500; // rows that are loaded before they come into view
+const PREFETCH_ROWS = 500; // rows that are loaded before they come into view
 
-// One page: { entries, cursor }. An entry has a `key`, and `folder` or what the server says about the object. With
-// `deleted`, it has the objects whose newest version is a delete marker.
+// Loads one page, and returns { entries, cursor }. Each entry has a `key`, and either `folder` or the object's
+// metadata. With `deleted`, the page lists the objects whose latest version is a delete marker.
 async function loadPage(bucket, prefix, deleted, cursor, signal) {
   const path = bucketPath(bucket, deleted ? "/versions" : "/objects");
-  const page = await call("GET", path + query({ prefix, delimiter: "/", limit: LIMIT, cursor }), undefined, { signal });
+  const page = await callApi("GET", path + queryString({ prefix, delimiter: "/", limit: LIMIT, cursor }), undefined, { signal });
   const objects = deleted ? page.versions.filter((entry) => entry.latest && entry.delete_marker) : page.objects;
   const folders = page.prefixes.map((key) => ({ key, folder: true }));
   if (!cursor && !page.cursor) return { entries: [...folders, ...objects], cursor: null };
@@ -18,10 +18,11 @@ async function loadPage(bucket, prefix, deleted, cursor, signal) {
   return { entries, cursor: page.cursor };
 }
 
-// `prefix` begins the names, the folder included. Returns { entries, done, error, near, want, reload }: call `near(row)`
-// with the last row in view, so that more are loaded in time. `want(rows)` loads at least so many.
-export function useListing(bucket, folder, starts, deleted) {
-  const prefix = folder + starts;
+// Lists the entries of `folder` whose names start with `namePrefix`. Returns { entries, done, busy, error, near, want,
+// reload }. Call `near(row)` with the last visible row to prefetch more rows. `want(rows)` loads at least that many
+// rows.
+export function useListing(bucket, folder, namePrefix, deleted) {
+  const prefix = folder + namePrefix;
   const state = useRef({});
   const [, redraw] = useState(0);
   const change = () => redraw((number) => number + 1);
@@ -31,7 +32,7 @@ export function useListing(bucket, folder, starts, deleted) {
     own.busy = true;
     try {
       const page = await loadPage(bucket, prefix, deleted, own.cursor, own.aborter.signal);
-      for (const entry of page.entries) if (entry.key !== folder) own.entries.push(entry); // a folder's own object
+      for (const entry of page.entries) if (entry.key !== folder) own.entries.push(entry); // skips the folder's marker object
       own.cursor = page.cursor;
       own.done = !page.cursor;
       own.error = undefined;
@@ -45,12 +46,12 @@ export function useListing(bucket, folder, starts, deleted) {
     change();
   }, [bucket, prefix, deleted]);
 
-  // Read everything again. The rows stay in view until as many are there.
+  // Reloads the listing. The old rows stay visible until as many new rows have loaded.
   const reload = useCallback(() => {
-    const { entries = [], former = [], wanted = 1, aborter } = state.current;
+    const { entries = [], stale = [], wanted = 1, aborter } = state.current;
     aborter?.abort();
-    const shown = entries.length > former.length ? entries : former;
-    state.current = { entries: [], former: shown, done: false, busy: false, wanted: Math.min(wanted, 10 * LIMIT), aborter: new AbortController() };
+    const shown = entries.length > stale.length ? entries : stale;
+    state.current = { entries: [], stale: shown, done: false, busy: false, wanted: Math.min(wanted, 10 * LIMIT), aborter: new AbortController() };
     load(state.current);
   }, [load]);
   useEffect(() => {
@@ -65,8 +66,8 @@ export function useListing(bucket, folder, starts, deleted) {
     own.wanted = Math.max(own.wanted, rows);
     if (!own.error && own.entries.length < own.wanted) load(own);
   };
-  const near = (row) => want(Math.max(row + AHEAD, row >= state.current.entries.length ? 2 * row : 0)); // to get to the end quickly
-  const { entries: own = [], former = [], wanted = 0, done = false, busy = true, error } = state.current;
-  const entries = done || error || own.length >= Math.min(former.length, wanted) ? own : former;
+  const near = (row) => want(Math.max(row + PREFETCH_ROWS, row >= state.current.entries.length ? 2 * row : 0)); // doubles at the end, so that the last row is reached quickly
+  const { entries: own = [], stale = [], wanted = 0, done = false, busy = true, error } = state.current;
+  const entries = done || error || own.length >= Math.min(stale.length, wanted) ? own : stale;
   return { entries, done, busy, error, near, want, reload };
 }

@@ -1,19 +1,19 @@
-// Previews of images, text, PDFs, video and sound. Text is shown in a frame without rights.
+// Previews of images, text, PDFs, video and audio. Text is shown in a sandboxed frame.
 
 import { html, useState } from "../../vendor/preact.js";
-import { ownLink } from "../../parts/api.js";
+import { createBrowserLink } from "../../parts/api.js";
 import { useLoaded } from "../../parts/fields.js";
-import { size } from "../../parts/format.js";
+import { formatSize } from "../../parts/format.js";
 
 const TEXT_BYTES_MAX = 2 * 1024 * 1024;
-const LINK_S = 3600; // a video may be paused
+const LINK_LIFETIME_S = 3600; // long enough for a video that is paused for a while
 
 const TEXT = "text/plain; charset=utf-8";
 const PDF = "application/pdf";
 const TEXT_TYPES = /^(text\/|application\/(.*\+)?(json|xml|yaml|toml|javascript|sql|x-sh))/;
 
-// For objects without a telling type, as many clients store them.
-const BY_NAME = [
+// Content types by file extension, for objects with a generic content type, which many clients use.
+const TYPES_BY_EXTENSION = [
   [/\.(avif|bmp|gif|ico|jpe?g|png|svg|webp)$/i, "image/"],
   [/\.(m4v|mov|mp4|ogv|webm)$/i, "video/"],
   [/\.(aac|flac|m4a|mp3|oga|ogg|opus|wav)$/i, "audio/"],
@@ -23,10 +23,10 @@ const BY_NAME = [
 
 const ICONS = { image: "image", video: "video", audio: "video", text: "file", pdf: "file" };
 
-// { kind, icon } of an object: image, video, audio, text, pdf, or '' for all others.
+// Returns { kind, icon } for an object. The kind is image, video, audio, text, pdf, or '' if there is no preview.
 export function kindOf({ key, content_type: type = "" }) {
   const known = !type || type === "application/octet-stream" || type === "binary/octet-stream"
-    ? BY_NAME.find(([name]) => name.test(key))?.[1] ?? ""
+    ? TYPES_BY_EXTENSION.find(([name]) => name.test(key))?.[1] ?? ""
     : type;
   const kind = TEXT_TYPES.test(known) ? "text" : known.startsWith(PDF) ? "pdf" : known.split("/")[0];
   return kind in ICONS ? { kind, icon: ICONS[kind] } : { kind: "", icon: "file" };
@@ -37,27 +37,27 @@ export function Preview({ bucket, entry }) {
   const tooLong = kind === "text" && entry.size > TEXT_BYTES_MAX;
   const shown = kind && !tooLong && entry.size > 0 && (kind !== "pdf" || navigator.pdfViewerEnabled);
   const content_type = { text: TEXT, pdf: PDF }[kind];
-  const made = useLoaded(
-    () => (shown ? ownLink(bucket, entry.key, { expires_s: LINK_S, version: entry.version_id ?? undefined, content_type, inline: true }) : ""),
+  const link = useLoaded(
+    () => (shown ? createBrowserLink(bucket, entry.key, { expires_s: LINK_LIFETIME_S, version: entry.version_id ?? undefined, content_type, inline: true }) : ""),
     [bucket, entry.key, entry.version_id],
   );
   const [isBroken, setBroken] = useState(false);
   const broken = () => setBroken(true);
-  if (tooLong) return html`<p class="preview none">Text of more than ${size(TEXT_BYTES_MAX)} has no preview.</p>`;
+  if (tooLong) return html`<p class="preview none">Text files larger than ${formatSize(TEXT_BYTES_MAX)} have no preview.</p>`;
   if (!shown) return null;
-  if (isBroken || made.error) return html`<p class="preview none">There is no preview of this file.</p>`;
-  if (!made.data) return html`<div class="preview ${kind}" aria-busy="true" />`;
+  if (isBroken || link.error) return html`<p class="preview none">There is no preview of this file.</p>`;
+  if (!link.data) return html`<div class="preview ${kind}" aria-busy="true" />`;
   const name = entry.key.split("/").pop();
   switch (kind) {
     case "image":
-      return html`<div class="preview image"><img src=${made.data} alt=${`Preview of ${name}`} onError=${broken} /></div>`;
+      return html`<div class="preview image"><img src=${link.data} alt=${`Preview of ${name}`} onError=${broken} /></div>`;
     case "video":
-      return html`<div class="preview video"><video src=${made.data} controls preload="metadata" onError=${broken} /></div>`;
+      return html`<div class="preview video"><video src=${link.data} controls preload="metadata" onError=${broken} /></div>`;
     case "audio":
-      return html`<div class="preview audio"><audio src=${made.data} controls preload="metadata" onError=${broken} /></div>`;
-    case "pdf": // the viewer does not start in a sandbox; the link fixes the type, so this is never a page
-      return html`<iframe class="preview pdf" src=${made.data} title=${`Preview of ${name}`} />`;
+      return html`<div class="preview audio"><audio src=${link.data} controls preload="metadata" onError=${broken} /></div>`;
+    case "pdf": // the PDF viewer fails in a sandbox; the link forces the PDF type, so HTML cannot load here
+      return html`<iframe class="preview pdf" src=${link.data} title=${`Preview of ${name}`} />`;
     default:
-      return html`<iframe class="preview text" sandbox="" src=${made.data} title=${`Preview of ${name}`} />`;
+      return html`<iframe class="preview text" sandbox="" src=${link.data} title=${`Preview of ${name}`} />`;
   }
 }

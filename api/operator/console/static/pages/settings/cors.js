@@ -1,35 +1,35 @@
 // The CORS rules of a bucket: the sites whose scripts may use it.
 
 import { html, useState } from "../../vendor/preact.js";
-import { call, orNone, s3Path } from "../../parts/api.js";
-import { Section, Waiting, useLoaded } from "../../parts/fields.js";
+import { callApi, defaultIfNotFound, s3Path } from "../../parts/api.js";
+import { Section, WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { Icon } from "../../parts/icons.js";
-import { failed, notify } from "../../parts/notices.js";
+import { notify, notifyError } from "../../parts/notices.js";
 
 const METHODS = ["GET", "PUT", "POST", "DELETE", "HEAD"];
 
-export function OtherSites({ bucket }) {
+export function CorsRules({ bucket }) {
   const path = s3Path(bucket, "", "cors");
   const [rules, setRules] = useState(null);
-  const found = useLoaded(async (signal) => (await call("GET", path, undefined, { signal }).catch(orNone({}))).CORSRule ?? [], [path]);
+  const found = useLoaded(async (signal) => (await callApi("GET", path, undefined, { signal }).catch(defaultIfNotFound({}))).CORSRule ?? [], [path]);
   const change = (index, part) => setRules((rules ?? found.data).map((rule, at) => (at === index ? { ...rule, ...part } : rule)));
   async function save(event) {
     event.preventDefault();
     const CORSRule = rules.map((rule) => ({ ...rule, AllowedOrigin: rule.AllowedOrigin.map((each) => each.trim()).filter(Boolean) }));
     try {
-      await (CORSRule.length ? call("PUT", path, { CORSRule }) : call("DELETE", path));
+      await (CORSRule.length ? callApi("PUT", path, { CORSRule }) : callApi("DELETE", path));
       setRules(null);
       found.reload();
       notify("The CORS rules are saved.");
     } catch (error) {
-      failed(error);
+      notifyError(error);
     }
   }
   const add = () => setRules([...(rules ?? found.data), { AllowedOrigin: ["https://"], AllowedMethod: ["GET"], AllowedHeader: ["*"], ExposeHeader: ["ETag"] }]);
   return html`
-    <${Section} title="Scripts of other sites (CORS)">
-      <${Waiting} loaded=${found}>${(saved) => html`
-        <div class="inline"><span>${(rules ?? saved).length ? "Scripts on these sites may use the bucket." : "None. Scripts on the sites that you add may use the bucket."} They still need rights to it.</span>
+    <${Section} title="Cross-origin access (CORS)">
+      <${WhenLoaded} loaded=${found}>${(saved) => html`
+        <div class="inline"><span>${(rules ?? saved).length ? "Scripts on these sites may use the bucket." : "None. Scripts on the sites that you add may use the bucket."} Their requests still need permission.</span>
           <button class="secondary" onClick=${add}><${Icon} name="plus" /> Add a site</button></div>
         <form onSubmit=${save}>
           ${(rules ?? saved).map((rule, index) => html`

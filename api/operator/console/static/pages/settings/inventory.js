@@ -1,13 +1,13 @@
-// The inventories of a bucket: where their reports go, the newest report, and the one that is being made.
+// The inventories of a bucket: the destination of their reports, the latest report, and the report in progress.
 
 import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, call } from "../../parts/api.js";
+import { bucketPath, callApi } from "../../parts/api.js";
 import { Confirm, FormDialog } from "../../parts/dialog.js";
-import { Section, Waiting, useLoaded } from "../../parts/fields.js";
+import { Section, WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { fullTime, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
-import { failed, notify } from "../../parts/notices.js";
-import { to } from "../../parts/route.js";
+import { notify, notifyError } from "../../parts/notices.js";
+import { routeUrl } from "../../parts/route.js";
 
 const ARN = "arn:aws:s3:::";
 
@@ -31,10 +31,10 @@ function configurationOf(form) {
 
 export function Inventories({ bucket }) {
   const path = bucketPath(bucket, "/inventories");
-  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path], 5000);
+  const found = useLoaded((signal) => callApi("GET", path, undefined, { signal }), [path], 5000);
   const [isAdding, setAdding] = useState(false);
   const [removing, setRemoving] = useState(null);
-  const change = (method, id, rest, body) => call(method, `${path}/${encodeURIComponent(id)}${rest}`, body).finally(found.reload);
+  const change = (method, id, rest, body) => callApi(method, `${path}/${encodeURIComponent(id)}${rest}`, body).finally(found.reload);
   async function add(form) {
     if (found.data.inventories.some((one) => one.configuration.Id === form.get("id"))) throw new Error("Another inventory has this name.");
     await change("PUT", form.get("id"), "", configurationOf(form));
@@ -42,23 +42,23 @@ export function Inventories({ bucket }) {
   }
   return html`
     <${Section} title="Inventory">
-      <${Waiting} loaded=${found}>${({ inventories }) => html`
+      <${WhenLoaded} loaded=${found}>${({ inventories }) => html`
         ${inventories.map(({ configuration, configuration: { Id }, user, running, last, next, error }) => html`
           <div key=${Id}>
             <div class="inline">
-              <span><strong>${Id}</strong>: ${summary(configuration)}, with the rights of ${user}</span>
+              <span><strong>${Id}</strong>: ${summary(configuration)}, with the permissions of ${user}</span>
               <button class="quiet" aria-label=${`Remove the inventory ${Id}`} onClick=${() => setRemoving(Id)}><${Icon} name="trash" /></button>
             </div>
-            <div class="inline"><span class="soft">
-              ${last ? html`The <a href=${to(["buckets", last.manifest.replace(/[^/]*$/, "")])}>report of ${fullTime(last.created)}</a> has ${plural(last.objects, "object")}.` : "There is no report yet."}
-              ${running && ` A report is being made: ${plural(running.objects, "object")} so far.`}
+            <div class="inline"><span class="muted">
+              ${last ? html`The <a href=${routeUrl(["buckets", last.manifest.replace(/[^/]*$/, "")])}>report of ${fullTime(last.created)}</a> has ${plural(last.objects, "object")}.` : "There is no report yet."}
+              ${running && ` A report is in progress: ${plural(running.objects, "object")} so far.`}
               ${next && ` The next one starts on ${fullTime(next)}.`}</span>
-              <button class="secondary" disabled=${Boolean(running)} onClick=${() => change("POST", Id, "/reports").catch(failed)}>Make a report now</button>
+              <button class="secondary" disabled=${Boolean(running)} onClick=${() => change("POST", Id, "/reports").catch(notifyError)}>Create a report now</button>
             </div>
-            ${error && html`<p class="problem"><${Icon} name="alert" /> ${running ? "The report waits" : "The latest report has failed"}: ${error}</p>`}
+            ${error && html`<p class="problem"><${Icon} name="alert" /> ${running ? "The report is blocked" : "The latest report has failed"}: ${error}</p>`}
           </div>
         `)}
-        <div class="inline"><span>${inventories.length === 0 && "No inventory. Its reports list all objects as CSV, as they were at one moment."}</span>
+        <div class="inline"><span>${inventories.length === 0 && "No inventory. An inventory report is a CSV list of all objects at one point in time."}</span>
           <button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add an inventory</button></div>
       `}<//>
       ${isAdding && html`
@@ -69,11 +69,11 @@ export function Inventories({ bucket }) {
             <label>Reports<select name="frequency"><option>Daily</option><option>Weekly</option><option value="">On request</option></select></label>
           </div>
           <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
-          <label><input type="checkbox" name="versions" /> Also former versions and delete markers</label>
+          <label><input type="checkbox" name="versions" /> Include previous versions and delete markers</label>
         <//>
       `}
       ${removing && html`<${Confirm} title="Remove the inventory" action="Remove" onSubmit=${() => change("DELETE", removing, "")} onClose=${() => setRemoving(null)}>
-        The inventory ${removing} will make no further reports. Its existing reports stay.<//>`}
+        The inventory ${removing} will create no more reports. Its existing reports are kept.<//>`}
     <//>
   `;
 }

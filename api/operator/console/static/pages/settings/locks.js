@@ -1,15 +1,15 @@
 // Object lock: the default retention of a bucket, and the retention and legal hold of an object.
 
 import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, call, query } from "../../parts/api.js";
+import { bucketPath, callApi, queryString } from "../../parts/api.js";
 import { FormDialog } from "../../parts/dialog.js";
-import { Waiting, useLoaded } from "../../parts/fields.js";
+import { WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { fullTime, plural } from "../../parts/format.js";
-import { failed, notify } from "../../parts/notices.js";
+import { notify, notifyError } from "../../parts/notices.js";
 
 const MODES = [
-  ["GOVERNANCE", "Governance", "Keys with the right to bypass it can still delete"],
-  ["COMPLIANCE", "Compliance", "Nobody can delete the version or shorten the time, not even root"],
+  ["GOVERNANCE", "Governance", "Users with the bypass permission can still delete the version"],
+  ["COMPLIANCE", "Compliance", "Nobody can delete the version or shorten the retention, not even root"],
 ];
 
 const Modes = ({ mode = "GOVERNANCE" }) => html`
@@ -23,29 +23,31 @@ const Modes = ({ mode = "GOVERNANCE" }) => html`
 
 const period = ({ days, years }) => (years ? plural(years, "year") : plural(days, "day"));
 
-// A time as a field shows it. It is rounded up, so that saving it unchanged does not shorten a retention.
+// Formats a time for a datetime-local field. It rounds up to the minute, so that saving the field unchanged does not
+// shorten a retention.
 function localMinute(time) {
   const minutes = Math.ceil(new Date(time) / 60000) - new Date(time).getTimezoneOffset();
   return new Date(minutes * 60000).toISOString().slice(0, 16);
 }
 
-// The section of a bucket's settings. `onChange`: versioning may have been turned on.
+// The Object Lock section of a bucket's settings. `onChange` is called after saving, which may have turned on
+// versioning.
 export function BucketLock({ bucket, onChange }) {
   const path = bucketPath(bucket, "/lock");
-  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path]);
+  const found = useLoaded((signal) => callApi("GET", path, undefined, { signal }), [path]);
   const [isEditing, setEditing] = useState(false);
   async function save(form) {
     const length = Number(form.get("length"));
-    if (!found.data.enabled) await call("PUT", bucketPath(bucket, "/versioning"), { versioning: "enabled" });
-    await call("PUT", path, { default: length ? { mode: form.get("mode"), [form.get("unit")]: length } : null });
-    notify("Object lock is saved.");
+    if (!found.data.enabled) await callApi("PUT", bucketPath(bucket, "/versioning"), { versioning: "enabled" });
+    await callApi("PUT", path, { default: length ? { mode: form.get("mode"), [form.get("unit")]: length } : null });
+    notify("The object lock settings are saved.");
     found.reload();
     onChange();
   }
   return html`
     <section class="card">
       <h2>Object lock</h2>
-      <${Waiting} loaded=${found}>${({ enabled, default: rule }) => html`
+      <${WhenLoaded} loaded=${found}>${({ enabled, default: rule }) => html`
         <div class="inline">
           <span>${rule ? `Each new version is kept for ${period(rule)}, in ${rule.mode.toLowerCase()} mode.`
             : enabled ? "On. A version is protected if it is given a retention or a legal hold."
@@ -53,8 +55,8 @@ export function BucketLock({ bucket, onChange }) {
           <button class="secondary" onClick=${() => setEditing(true)}>${enabled ? "Change the default retention" : "Turn on object lock"}</button>
         </div>
         ${isEditing && html`
-          <${FormDialog} title="Object lock" action=${enabled ? "Save" : "Turn on for good"} danger=${!enabled} onSubmit=${save} onClose=${() => setEditing(false)}>
-            ${!enabled && html`<p>Object lock and versions of <strong>${bucket}</strong> can never be turned off again.</p>`}
+          <${FormDialog} title="Object lock" action=${enabled ? "Save" : "Turn on permanently"} danger=${!enabled} onSubmit=${save} onClose=${() => setEditing(false)}>
+            ${!enabled && html`<p>Object lock and versioning of <strong>${bucket}</strong> can never be turned off again.</p>`}
             <label>Keep each new version for
               <input type="number" name="length" min="1" max="36500" defaultValue=${rule?.days ?? rule?.years} />
               <small>Leave it empty for no default. Existing versions do not change.</small>
@@ -71,26 +73,26 @@ export function BucketLock({ bucket, onChange }) {
   `;
 }
 
-// The section of an object's panel. `about` is the metadata of its current version.
+// The lock section of an object's details panel. `about` is the metadata of the object's current version.
 export function ObjectLock({ about, onChange }) {
   const { bucket, key, version_id: version, retention, legal_hold: hold, lock_hidden: isHidden } = about;
-  const owner = useLoaded((signal) => call("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
+  const bucketInfo = useLoaded((signal) => callApi("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
   const [isEditing, setEditing] = useState(false);
-  if (!owner.data?.object_lock && !retention && !hold) return null;
-  const path = (part, more) => bucketPath(bucket, `/${part}${query({ key, version, ...more })}`);
+  if (!bucketInfo.data?.object_lock && !retention && !hold) return null;
+  const path = (part, more) => bucketPath(bucket, `/${part}${queryString({ key, version, ...more })}`);
   async function save(form) {
     const target = path("retention", { bypass: form.get("bypass") && "true" });
     const until = form.get("until");
-    await (until ? call("PUT", target, { mode: form.get("mode"), until: new Date(until).toISOString() }) : call("DELETE", target));
+    await (until ? callApi("PUT", target, { mode: form.get("mode"), until: new Date(until).toISOString() }) : callApi("DELETE", target));
     onChange();
   }
-  const setHold = () => call(hold ? "DELETE" : "PUT", path("hold")).then(onChange, failed);
+  const setHold = () => callApi(hold ? "DELETE" : "PUT", path("hold")).then(onChange, notifyError);
   return html`
     <section>
       <h3>Lock</h3>
-      <p>${retention ? `Retained until ${fullTime(retention.until)}, in ${retention.mode.toLowerCase()} mode.` : isHidden ? "You may not be allowed to see a retention." : "No retention."}${" "}
+      <p>${retention ? `Retained until ${fullTime(retention.until)}, in ${retention.mode.toLowerCase()} mode.` : isHidden ? "Retention unknown: you may lack the permission to view it." : "No retention."}${" "}
         <button class="link" onClick=${() => setEditing(true)}>Change the retention</button></p>
-      <p>${hold ? "Under legal hold." : isHidden ? "You may not be allowed to see a legal hold." : "No legal hold."}${" "}
+      <p>${hold ? "Under legal hold." : isHidden ? "Legal hold unknown: you may lack the permission to view it." : "No legal hold."}${" "}
         <button class="link" onClick=${setHold}>${hold ? "Lift the hold" : "Set a hold"}</button></p>
       ${isEditing && html`
         <${FormDialog} title="Retention" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>

@@ -1,31 +1,31 @@
 // The website of a bucket: its addresses, its index page and its error page.
 
 import { html, useState } from "../../vendor/preact.js";
-import { bucketPath, call } from "../../parts/api.js";
+import { bucketPath, callApi } from "../../parts/api.js";
 import { FormDialog } from "../../parts/dialog.js";
-import { Waiting, useLoaded } from "../../parts/fields.js";
+import { WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { plural } from "../../parts/format.js";
-import { failed, notify } from "../../parts/notices.js";
+import { notify, notifyError } from "../../parts/notices.js";
 
 export function Website({ bucket }) {
   const path = bucketPath(bucket, "/website");
-  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path]);
+  const found = useLoaded((signal) => callApi("GET", path, undefined, { signal }), [path]);
   const [isEditing, setEditing] = useState(false);
   async function change(method, body, notice) {
-    await call(method, path, body);
+    await callApi(method, path, body);
     found.reload();
     notify(notice);
   }
   const save = (form) => change("PUT", { index: form.get("index"), error: form.get("error") || null, rules: found.data.website?.rules ?? [] }, "The website is saved.");
   return html`
-    <${Waiting} loaded=${found}>${({ website, hosts }) => html`
+    <${WhenLoaded} loaded=${found}>${({ website, hosts }) => html`
       <div class="inline">
-        <span>${website ? "Browsers get" : "Off. Browsers can get"} the public objects of this bucket as a website${hosts.length
-          ? html`, on the object port of <strong>${hosts.join(", ")}</strong>.` : ", once an operator adds a host name to s3.websites."}
+        <span>${website ? "The public objects of this bucket are" : "Off. The public objects of this bucket can be"} served as a website${hosts.length
+          ? html`, on the object port of <strong>${hosts.join(", ")}</strong>.` : ", once an administrator adds a host name to s3.websites."}
           ${website?.rules && ` It has ${plural(website.rules.length, "redirect rule")}.`}
           ${website?.redirect_all && ` All requests are redirected to ${website.redirect_all.host}.`}</span>
         ${!website?.redirect_all && html`<button class="secondary" onClick=${() => setEditing(true)}>${website ? "Change the pages" : "Serve as a website"}</button>`}
-        ${website && html`<button class="secondary" onClick=${() => change("DELETE", undefined, "The website is off.").catch(failed)}>Turn off</button>`}
+        ${website && html`<button class="secondary" onClick=${() => change("DELETE", undefined, "The website is off.").catch(notifyError)}>Turn off</button>`}
       </div>
       ${isEditing && html`
         <${FormDialog} title="Website" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>

@@ -1,15 +1,16 @@
-// A list of what something has, such as the policies of a user, with a field that adds more.
+// An editable list of attached items, such as the policies of a user, with a drop-down that adds more.
 
 import { html } from "../../vendor/preact.js";
-import { Waiting, useLoaded } from "../../parts/fields.js";
+import { WhenLoaded, useLoaded } from "../../parts/fields.js";
 import { Icon } from "../../parts/icons.js";
-import { failed } from "../../parts/notices.js";
+import { notifyError } from "../../parts/notices.js";
 
-// `load` and `offered` return [{ id, name }]: what it has, and all that it could have. `add` and `remove` get an id.
-export function Chosen({ title, invite, load, offered, add, remove, mayChange, onChange }) {
-  const chosen = useLoaded(load, []);
-  const possible = useLoaded(() => (mayChange ? offered() : []), []);
-  const change = (act, id) => act(id).then(() => { chosen.reload(); onChange?.(); }, failed);
+// `load` returns the attached items and `offered` all available items, both as [{ id, name }]. `add` and `remove`
+// receive an id.
+export function AttachmentList({ title, invite, load, offered, add, remove, mayChange, onChange }) {
+  const attached = useLoaded(load, []);
+  const available = useLoaded(() => (mayChange ? offered() : []), []);
+  const change = (act, id) => act(id).then(() => { attached.reload(); onChange?.(); }, notifyError);
   function choose({ target }) {
     change(add, target.value);
     target.value = "";
@@ -17,8 +18,8 @@ export function Chosen({ title, invite, load, offered, add, remove, mayChange, o
   return html`
     <section>
       <h3>${title}</h3>
-      <${Waiting} loaded=${chosen}>${(found) => {
-        const others = (possible.data ?? []).filter(({ id }) => found.every((each) => each.id !== id));
+      <${WhenLoaded} loaded=${attached}>${(found) => {
+        const others = (available.data ?? []).filter(({ id }) => found.every((each) => each.id !== id));
         return html`
           ${found.length > 0 && html`<ul class="keys">${found.map(({ id, name }) => html`
             <li key=${id}><span>${name}</span>
@@ -29,7 +30,7 @@ export function Chosen({ title, invite, load, offered, add, remove, mayChange, o
               <option value="">${invite}…</option>${others.map(({ id, name }) => html`<option key=${id} value=${id}>${name}</option>`)}
             </select>
           `}
-          ${!found.length && !others.length && html`<p class="soft">None.</p>`}
+          ${!found.length && !others.length && html`<p class="muted">None.</p>`}
         `;
       }}<//>
     </section>
