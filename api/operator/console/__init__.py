@@ -1,1 +1,2 @@
-"""The web console on the operator port: its static files, and a gate from browsers to the APIs of this process."""
+"""The web console on the operator port: its static files, and a gateway that forwards browser requests to the APIs of
+this process."""

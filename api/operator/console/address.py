@@ -1,7 +1,9 @@
-"""Where a browser has the console. A proxy may serve it below a path, and removes that path from each request.
+"""Determines the URL path at which a browser sees the console. A reverse proxy may serve the console under a subpath,
+and strips that subpath from each request.
 
-The pages use relative URLs, and name their own path in the header `x-console`. A path needs `s3.console_url`, because
-its host may also serve stored pages, and only that setting puts those pages into a sandbox (`api.browsers`).
+The pages use relative URLs, and send their own path in the `x-console` header. A subpath requires `s3.console_url`,
+because the same host name may also serve HTML pages from buckets, and only that setting puts those pages into a sandbox
+(`api.browsers`).
 """
 
 from urllib.parse import urlsplit
@@ -14,7 +16,7 @@ _PAGES = "/console/"
 
 
 class ConsoleAddress:
-    """`url` is `s3.console_url`."""
+    """The public address of the console. `url` is the setting `s3.console_url`."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -22,18 +24,22 @@ class ConsoleAddress:
         self._pages = parts.path.rstrip("/") + _PAGES
 
     def path(self, request: Request) -> str:
-        """The path of the pages in the browser. Raises Refused (SignInFailed) for a path that is not configured."""
+        """Return the URL path of the console's pages, as the browser sees it.
+
+        Raises Refused (SignInFailed) if the browser uses a subpath that is not configured.
+        """
         named = request.headers.get("x-console", "")
         if not named.startswith("/"):
             return self._pages if self._is_configured_host(request) else _PAGES
         if named not in (_PAGES, self._pages):
             url = request.headers.get("origin", "https://HOST") + named.removesuffix("console/")
             remedy = f"set s3.console_url or MINIO_BROWSER_REDIRECT_URL to {url[:300]}"
-            raise Refused("SignInFailed", f"below a path, the console must know its address: {remedy}")
+            raise Refused("SignInFailed", f"the console is served under a subpath that is not configured: {remedy}")
         return named
 
     def location(self, request: Request) -> str:
-        """The target of a redirect to the pages. It is relative if a proxy may have removed an unknown path."""
+        """Return the Location header for a redirect to the console. The location is relative if a proxy may have
+        stripped an unknown subpath."""
         is_plain = self._pages == _PAGES and request.headers.keys().isdisjoint(CLIENT_HEADERS)
         if is_plain or self._is_configured_host(request):
             return self._pages

@@ -1,10 +1,11 @@
-"""The web console at `/console/` on the operator port.
+"""The routes of the web console, at `/console/` on the operator port.
 
-`/console/api/` needs the header `x-console`. Browsers send it for a page of another origin only if a preflight request
-allows it, and none is ever allowed, so other sites cannot use a session (cross-site request forgery). Another port of
-this host is another origin, but the same site: the cookie's SameSite is not enough.
+Requests to `/console/api/` must have the header `x-console`. A page of another origin can send that header only if a
+CORS preflight request allows it, and the console allows none. Other sites therefore cannot use a session (cross-site
+request forgery). The cookie's SameSite attribute is not enough, because another port of this host is a different origin
+but the same site.
 
-The console's own pages run only its own scripts, and its origin serves the content of users only inside a zip file
+The console's pages run only the console's own scripts. Its origin serves the content of objects only inside a zip file
 or in the sandbox of `relay`.
 """
 
@@ -30,14 +31,15 @@ from cluster.errors import Refused, TrilithError
 
 
 def is_console(path: bytes) -> bool:
-    """Whether a path is the console's, or redirects there. `console_blueprint` has a route for every such path."""
+    """Return whether a path belongs to the console or redirects to it. `console_blueprint` has a route for every such
+    path."""
     return path in (b"/", b"/login", b"/oauth_callback") or path.startswith((b"/console", b"/browser"))
 
 
 def console_blueprint(
     sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
 ) -> Blueprint:
-    """All routes of the console. Its pages are public, and its calls are authenticated by sessions."""
+    """Return a blueprint with all routes of the console. Static pages are public, and API calls require a session."""
     blueprint = Blueprint("console", __name__)
     blueprint.register_blueprint(_api_blueprint(sessions, issuers, ldap, gate, links), url_prefix="/console/api")
 
@@ -49,13 +51,14 @@ def console_blueprint(
 
     @blueprint.route("/browser<rest:path>", methods=ANY_METHOD)
     async def follow_bookmark(path: str) -> ResponseReturnValue:
-        """MinIO's console has a bucket at `/browser/BUCKET`."""
+        """Redirect a bookmark of MinIO's console, `/browser/BUCKET`, to the page of that bucket."""
         bucket = quote(path.lstrip("/").partition("/")[0])
         return "", 302, {"location": f"{sessions.address.location(request.message)}#/buckets/{bucket}"}
 
     @blueprint.route("/oauth_callback", methods=ANY_METHOD)
     async def come_back() -> ResponseReturnValue:
-        """The address that MinIO's users have registered at their issuers."""
+        """Redirect MinIO's OAuth callback URL to the console, so that users of MinIO can keep the redirect URI that
+        they registered at their identity provider."""
         return "", 302, {"location": f"console/?{quote(request.message.query, safe='%&=+')}"}
 
     @blueprint.post("/console/zip")
@@ -82,7 +85,7 @@ def console_blueprint(
 def _api_blueprint(
     sessions: Sessions, issuers: IssuerSignIn, ldap: PasswordSignIn, gate: Gate, links: Links
 ) -> Blueprint:
-    """The routes below `/console/api`, which only the console's own pages may call."""
+    """Return a blueprint with the routes under `/console/api`, which only the console's own pages may call."""
     blueprint = Blueprint("api", __name__)
     blueprint.register_blueprint(_gate_blueprint(sessions, gate, links))
 
@@ -131,7 +134,7 @@ def _api_blueprint(
 
 
 def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
-    """The routes that need a session. `g.key` is the key of the session."""
+    """Return a blueprint with the routes that require a session. Handlers find the session's credentials in `g.key`."""
     blueprint = Blueprint("gate", __name__)
 
     @blueprint.before_request
@@ -160,8 +163,11 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
 
     @blueprint.get("/credentials")
     async def temporary_credentials() -> ResponseReturnValue:
-        if not g.key.token:  # a stolen session must not yield a key that outlasts it
-            raise Refused("AccessDenied", "only a session from an issuer has temporary credentials")
+        if not g.key.token:  # a stolen session cookie must not reveal a permanent access key
+            raise Refused(
+                "AccessDenied",
+                "temporary credentials are available only after signing in through an identity provider or LDAP",
+            )
         return {"access_key": g.key.access_key, "secret_key": g.key.secret_key, "session_token": g.key.token}
 
     @blueprint.post("/zip")
@@ -178,27 +184,29 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
 
     @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
     async def unknown(_path: str) -> ResponseReturnValue:
-        raise Refused("NoSuchPath", "the console has no such call")
+        raise Refused("NoSuchPath", "the console API has no such path")
 
     return blueprint
 
 
 def port_error(error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
-    """The operator port's response to an error outside of Quart. It protects the console's origin too."""
+    """Return the operator port's response to an error raised outside of Quart. For a path of the console, the response
+    includes the security headers."""
     response = error_response(error, request_id)
     return replace(response, headers=_protected(response.headers, "")) if is_console(scope["raw_path"]) else response
 
 
 def _protected(headers: Iterable[tuple[str, str]], objects: str) -> Headers:
-    """The headers of a response, and those of `_protection` that it lacks."""
-    # A challenge would make browsers ask for a password in a window of their own.
+    """Return the headers of a response, plus the security headers that the response does not set itself."""
+    # Drop WWW-Authenticate, which would make the browser open its own password dialog.
     kept = [header for header in headers if header[0] != "www-authenticate"]
     names = {name for name, _ in kept}
     return (*kept, *(header for header in _protection(objects) if header[0] not in names))
 
 
 def _protection(objects: str) -> Headers:
-    """The headers of each response. `objects` has the origins of the object port, from which previews come."""
+    """Return the security headers for all console responses. `objects` lists the origins of the object port, from which
+    the browser loads previews."""
     content = (
         "default-src 'none'",
         "script-src 'self'",

@@ -1,7 +1,8 @@
-"""JSON for the XML documents of S3 and IAM, because a browser under trusted types parses no XML. Pure.
+"""Converts the XML documents of S3 and IAM to and from JSON, because a page that enforces Trusted Types cannot parse
+XML. Does no I/O.
 
-An element with others inside is an object, one with text alone a string. Elements that can be repeated are arrays, also
-if there is one; `member`, the only content of IAM's lists, disappears.
+An element with children becomes an object, and an element with only text becomes a string. A repeatable element always
+becomes an array, even if it occurs once. IAM's lists of `member` elements become plain arrays.
 """
 
 from api.protocols.s3.protocol import xml
@@ -25,7 +26,7 @@ _REPEATED = frozenset(
 
 
 def to_json(node: xml.Node) -> Json:
-    """The content of an element."""
+    """Convert the content of an XML element to a JSON value."""
     if not node.children:
         return node.text
     if all(child.name == "member" for child in node.children):
@@ -35,7 +36,7 @@ def to_json(node: xml.Node) -> Json:
         value = to_json(child)
         if child.name in _REPEATED:
             items = found.setdefault(child.name, [])
-            assert isinstance(items, list), "it is made here"
+            assert isinstance(items, list), "a repeatable element is always stored as a list"
             items.append(value)
         else:
             found[child.name] = value
@@ -43,9 +44,12 @@ def to_json(node: xml.Node) -> Json:
 
 
 def to_xml(name: str, value: Json) -> str:
-    """The element of a value, or several for an array. Raises Refused (MalformedJSON) for a name that is not one."""
+    """Convert a JSON value to an XML element called `name`, or an array to one such element per item.
+
+    Raises Refused (MalformedJSON) if a name is not alphanumeric ASCII.
+    """
     if not (name.isascii() and name.isalnum()):
-        raise Refused("MalformedJSON", f"{name[:80]!r} is not the name of an element")
+        raise Refused("MalformedJSON", f"{name[:80]!r} is not a valid XML element name")
     match value:
         case None:
             return ""

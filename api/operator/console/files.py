@@ -1,4 +1,4 @@
-"""The static files of the console, compressed, each with an ETag that browsers check at each use."""
+"""Serves the static files of the console, gzip-compressed and with an ETag that browsers revalidate on every use."""
 
 import gzip
 import hashlib
@@ -21,16 +21,19 @@ _TYPES: Mapping[str, str] = {
 
 
 def file_response(request: Request, path: str) -> Response:
-    """The file at a path below `/console/`. Raises Refused (NoSuchPath, MethodNotAllowed)."""
+    """Return the response for the static file at `path`, which is relative to `/console/`.
+
+    Raises Refused (NoSuchPath) for an unknown file, and Refused (MethodNotAllowed) for a method other than GET or HEAD.
+    """
     known = _files()
     if path not in known:
         raise Refused("NoSuchPath", "the console has no such page")
     if request.method not in ("GET", "HEAD"):
-        message = f"{request.method} is not possible on a page of the console"
+        message = f"the method {request.method} is not allowed for a page of the console"
         raise Refused("MethodNotAllowed", message, detail={"allow": "GET, HEAD"})
     body, etag = _compressed(known[path])
     headers: Headers = (("cache-control", "no-cache"), ("etag", etag), ("vary", "Accept-Encoding"))
-    if request.headers.get("if-none-match", "").removeprefix("W/") == etag:  # a proxy that compresses weakens it
+    if request.headers.get("if-none-match", "").removeprefix("W/") == etag:  # a compressing proxy makes the ETag weak
         return Response(304, headers)
     headers += (("content-type", _TYPES[known[path].suffix]),)
     if "gzip" in request.headers.get("accept-encoding", ""):
@@ -41,7 +44,8 @@ def file_response(request: Request, path: str) -> Response:
 
 @cache
 def _files() -> Mapping[str, Path]:
-    """All files by path. Requests name one of these, and never a path in the file system."""
+    """Return all static files by URL path. Requests are looked up in this mapping, so they cannot reach any other
+    file."""
     found = {file.relative_to(_FOLDER).as_posix(): file for file in _FOLDER.rglob("*") if file.suffix in _TYPES}
     return {"": found["index.html"], **found}
 

@@ -1,15 +1,15 @@
-"""Passes requests of a signed-in browser on to the APIs of this process, with the key of the session.
+"""Forwards the requests of a signed-in browser to the APIs of this process, with the credentials of the session.
 
-| path below `/console/api` | goes to |
+| path under `/console/api` | forwarded to |
 |---|---|
-| `/rest/buckets...` | the REST API; the content of objects is refused |
+| `/rest/buckets...` | the REST API; requests for the content of objects are refused |
 | `/operator/traffic`, `/operator/events` | the samples for charts, and the recent events |
 | `/operator/...`, such as `/operator/status` | the operator port |
 | `/operator/targets...`, `/operator/notifications/...` | the operator port |
-| `/s3/BUCKET?cors`, `/s3/BUCKET/KEY?tagging` and the other `_DOCUMENTS` | S3, with JSON for its XML |
-| `/iam` | IAM, with JSON for the parameters and the XML |
+| `/s3/BUCKET?cors`, `/s3/BUCKET/KEY?tagging` and the other `_DOCUMENTS` | the S3 API, with JSON instead of XML |
+| `/iam` | the IAM API, with JSON instead of form parameters and XML |
 
-All of them authenticate and decide as if the browser had sent the key itself.
+Each API authenticates and authorizes the request as if the browser had sent the credentials itself.
 """
 
 import time
@@ -38,10 +38,12 @@ from cluster.limits import MIB
 from cluster.text import decode_json
 
 _S3_BODY_BYTES_MAX = 4 * MIB
-"""1,000 keys of 1,024 bytes to delete, and some of them escaped in JSON."""
+"""The size limit of a JSON body for the S3 API. It fits a request that deletes 1,000 keys of 1,024 bytes, some with
+JSON escapes."""
 
 _NOT_PASSED = frozenset({"authorization", "cache-control", "cookie", "origin", "referer", SESSION_HEADER})
-"""Browsers add `cache-control` to a conditional request, and an upload would store it with its object."""
+"""The request headers that are not forwarded. `cache-control` is listed because browsers add it to conditional
+requests, and an upload would store it with the object."""
 
 _DOCUMENTS = {
     "cors": ("CORSConfiguration", "CORSConfiguration"),
@@ -50,12 +52,13 @@ _DOCUMENTS = {
     "publicAccessBlock": ("PublicAccessBlockConfiguration", "PublicAccessBlockConfiguration"),
     "tagging": ("Tagging", "Tagging"),
 }
-"""The parts of the S3 API that the REST API lacks: root elements of request and response, by query parameter."""
+"""The S3 subresources that the console needs and the REST API lacks. Maps each query parameter to the root XML elements
+of the request and the response."""
 
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """Passes requests on to the handlers of this process's APIs."""
+    """Forwards console requests to the API handlers of this process."""
 
     rest_api: Handler
     operator_api: Handler
@@ -65,7 +68,10 @@ class Gate:
     offers: Offers
 
     async def rest(self, request: Request, path: bytes, key: SessionKey) -> Response:
-        """A request to the REST API. Raises Refused (InvalidArgument)."""
+        """Forward a request to the REST API.
+
+        Raises Refused (InvalidArgument) for a request that reads the content of an object.
+        """
         route = match_path(path)
         is_content = request.method == "GET" and route is not None and route.target == "object"
         if is_content and "metadata" not in parse_query(request.query):
@@ -73,26 +79,32 @@ class Gate:
         return await self.rest_api(_with_key(request, path, key))
 
     async def offered(self, request: Request, key: SessionKey) -> Response:
-        """The pages of a bucket that the session may use."""
+        """Return the list of a bucket's console pages that the session may use."""
         return await self.offers.get(_with_key(request, request.path, key))
 
     async def plan_zip(self, request: Request, key: SessionKey) -> Response:
-        """What a zip file of a selection would have."""
+        """Return a summary of the zip file for the selected objects, and a ticket for downloading the file."""
         return await self.zips.plan(_with_key(request, request.path, key))
 
     async def zip(self, request: Request, key: SessionKey) -> Response:
-        """The zip file of a plan."""
+        """Stream the zip file for a ticket from `plan_zip`."""
         return await self.zips.download(_with_key(request, request.path, key))
 
     async def operator(self, request: Request, path: bytes, key: SessionKey) -> Response:
-        """A request to the operator port."""
+        """Forward a request to the API of the operator port."""
         return await self.operator_api(_with_key(request, path, key))
 
     async def s3(self, request: Request, path: bytes, key: SessionKey) -> Response:
-        """A request to S3 with JSON. Raises Refused (NoSuchPath, MalformedJSON, EntityTooLarge)."""
+        """Forward a request to the S3 API, converting its JSON body to XML and the response back to JSON.
+
+        Raises Refused: NoSuchPath for a subresource that is not in `_DOCUMENTS`, and MalformedJSON or EntityTooLarge
+        for a bad body.
+        """
         part = next((name for name in parse_query(request.query) if name in _DOCUMENTS), None)
         if part is None:
-            raise Refused("NoSuchPath", f"the console passes on requests for {', '.join(_DOCUMENTS)} only")
+            raise Refused(
+                "NoSuchPath", f"the console forwards S3 requests only for these subresources: {', '.join(_DOCUMENTS)}"
+            )
         sent, returned = _DOCUMENTS[part]
         body = b""
         if request.method in ("POST", "PUT"):
@@ -104,12 +116,17 @@ class Gate:
         return json_response(200, to_json(xml.parse(response.body, returned)) if response.body else None)
 
     async def iam(self, request: Request, key: SessionKey) -> Response:
-        """A request to IAM: an object with the action and its parameters. Raises Refused (MalformedJSON,
-        EntityTooLarge)."""
+        """Forward a request to the IAM API. The body is a JSON object with the action and its parameters.
+
+        Raises Refused (MalformedJSON, EntityTooLarge) if the body is invalid or too large.
+        """
         given = await _body(request, BODY_BYTES_MAX)
         action = given.get("Action")
         if not all(isinstance(value, str) for value in (action, *given.values())):
-            raise Refused("MalformedJSON", "the body must be an object with an Action and its parameters, all text")
+            raise Refused(
+                "MalformedJSON",
+                "the body must be a JSON object with an Action and its parameters, and all values must be strings",
+            )
         form = urlencode({"Version": VERSIONS["iam"], **given}).encode()
         post = replace(request, method="POST", path=b"/", query=b"")
         response = await self.iam_api(signed(post, key, "iam", form, time.time()))
@@ -126,7 +143,10 @@ def _with_key(request: Request, path: bytes, key: SessionKey) -> Request:
 
 
 async def _body(request: Request, bytes_max: int) -> dict[str, Any]:
-    """The body, which is an object. Raises Refused (MalformedJSON, EntityTooLarge)."""
+    """Read the request body as a JSON object.
+
+    Raises Refused (MalformedJSON, EntityTooLarge) if the body is invalid or too large.
+    """
     body = await read_whole(request, bytes_max)
     try:
         return decode_json(body, dict[str, Any])
@@ -135,7 +155,7 @@ async def _body(request: Request, bytes_max: int) -> dict[str, Any]:
 
 
 def _error(response: Response, root: str, request_id: str) -> Response:
-    """An error in XML as that of the REST API."""
+    """Convert an XML error response to the JSON error format of the REST API."""
     found = xml.parse(response.body, root)
     error = found.find("Error") or found
     code = error.value("Code") or response.error_code

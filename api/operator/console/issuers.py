@@ -1,13 +1,15 @@
-"""Sign-in by an OpenID Connect issuer: the code flow with PKCE (OpenID Connect Core 1.0, 3.1; RFC 7636; RFC 9700).
+"""Console sign-in through an OpenID Connect issuer (identity provider), using the authorization code flow with PKCE
+(OpenID Connect Core 1.0, 3.1; RFC 7636; RFC 9700).
 
-1. The page calls `begin` with its own address. It gets the issuer's URL and an encrypted attempt, which it keeps in the
-   storage of its tab. Unlike a cookie, that storage cannot be written by pages from the object port.
-2. The issuer leads the browser back to the page, which calls `finish` with the attempt, the state and the code.
-3. `finish` exchanges the code for an ID token, asks UserInfo for the claims that the token lacks, and calls
-   AssumeRoleWithWebIdentity for each configured role. An issuer that gives policies needs no role.
+1. The page calls `begin` with its own address. It receives the issuer's URL and the encrypted state of the sign-in
+   attempt, and keeps that state in the tab's session storage. Unlike a cookie, that storage cannot be written by pages
+   from the object port.
+2. The issuer redirects the browser back to the page, which calls `finish` with the attempt, the state and the code.
+3. `finish` exchanges the code for an ID token, requests missing claims from the UserInfo endpoint, and calls
+   AssumeRoleWithWebIdentity for each configured role. No role is needed if the issuer assigns policies directly.
 
-So no process keeps anything between the steps, and none needs to know the address of a proxy. The issuer accepts only
-the addresses that are registered there.
+So no process stores anything between the steps, and no process needs to know the address of a proxy. The issuer accepts
+only the redirect URIs that are registered with it.
 """
 
 import base64
@@ -53,13 +55,14 @@ if TYPE_CHECKING:
     from api.protocols.iam.sts.tokens import Identity
 
 ATTEMPT_S = 900
-"""How long a user may take at the issuer."""
+"""How long a user has to complete the sign-in at the identity provider."""
 
 DISCOVERY_S = 300.0
-"""How long a discovery document is used."""
+"""How long an issuer's OpenID discovery document is cached."""
 
 CALLS_MAX = 8
-"""Requests to issuers at a time. Anybody can cause them."""
+"""The maximum number of concurrent requests to issuers. It is limited because unauthenticated clients can trigger these
+requests."""
 
 _BOUND_TO = "console sign-in"
 _BODY_BYTES_MAX = 16 * KIB
@@ -69,14 +72,15 @@ _log = get_logger("console")
 
 
 class Beginning(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that begins a sign-in. `page` is the console's address as the browser has it."""
+    """The body of a request that starts a sign-in. `page` is the URL of the console as the browser sees it."""
 
     issuer: str
     page: str
 
 
 class Ending(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that finishes a sign-in: the attempt, and the parameters from the issuer."""
+    """The body of a request that finishes a sign-in: the encrypted attempt from `begin`, and the parameters of the
+    issuer's redirect."""
 
     attempt: str
     state: str
@@ -101,7 +105,7 @@ class _Tokens(msgspec.Struct, frozen=True):
 
 
 class IssuerSignIn:
-    """Signs users in by the issuers that have a `client_id`."""
+    """Signs users in through the OpenID Connect issuers that are configured with a `client_id`."""
 
     def __init__(self, issuers: tuple[OidcConfig, ...], roles: Roles, sessions: Sessions, sealer: Sealer) -> None:
         self._configs: dict[str, OidcConfig] = {}
@@ -116,12 +120,17 @@ class IssuerSignIn:
         self._calls = trio.CapacityLimiter(CALLS_MAX)
 
     def offered(self) -> Response:
-        """The issuers for the sign-in page."""
+        """Return the list of issuers that the sign-in page offers."""
         found = [{"issuer": name, "label": _label(each)} for name, each in self._configs.items()]
         return json_response(200, {"issuers": found})
 
     async def begin(self, request: Request) -> Response:
-        """Where the browser goes, and what it keeps. Raises Refused (MalformedJSON, SignInFailed), Unavailable."""
+        """Start a sign-in. Return the issuer's authorization URL, and the encrypted attempt that the browser must send
+        to `finish`.
+
+        Raises Refused (MalformedJSON, SignInFailed) for an invalid request, and Unavailable if the issuer cannot be
+        reached.
+        """
         given = await _body(request, Beginning)
         if not _PAGE.fullmatch(given.page):
             raise _failed(f"the console's address must end in /console/, but is {given.page[:200]!r}")
@@ -148,14 +157,20 @@ class IssuerSignIn:
         return json_response(200, {"url": url, "attempt": sealed, "sign_out_url": sign_out_url})
 
     async def finish(self, request: Request) -> Response:
-        """Begin the session. Raises Refused (MalformedJSON, SignInFailed, AccessDenied), Unavailable."""
+        """Complete a sign-in: exchange the authorization code for an ID token, assume a role, and set the session
+        cookie.
+
+        Raises Refused (MalformedJSON, SignInFailed) if the request or the token is invalid, Refused (AccessDenied) if
+        no role trusts the user, and Unavailable if the issuer or the metadata cannot be reached.
+        """
         request.notes.action = "sts:AssumeRoleWithWebIdentity"
         given, began = await _body(request, Ending), trio.current_time()
         attempt = self._attempt(given)
         config = self._config(attempt.issuer)
         found = await self._discovery(config)
-        if given.iss is not None and not is_named(config, found.issuer, given.iss):  # RFC 9207
-            raise _failed(f"the response is not from {config.issuer}; try again")
+        # Prevents mix-up attacks (RFC 9207).
+        if given.iss is not None and not is_named(config, found.issuer, given.iss):
+            raise _failed(f"the sign-in response did not come from the identity provider {config.issuer}; try again")
         token, access = await self._call(
             config, "get a token from", lambda: _tokens(config, found, attempt, given.code)
         )
@@ -164,8 +179,10 @@ class IssuerSignIn:
         more: tuple[Claim, ...] = ()
         try:
             if config.roles or config.user_info:
-                more = await self._call(config, "ask UserInfo of", lambda: user_info(config, found, access, identity))
-        except Unavailable as error:  # the ID token may suffice
+                more = await self._call(
+                    config, "query the UserInfo endpoint of", lambda: user_info(config, found, access, identity)
+                )
+        except Unavailable as error:  # the claims in the ID token may be enough without UserInfo
             if config.user_info:
                 raise
             failure = f". Claims may be missing, because {error.message}"
@@ -190,9 +207,9 @@ class IssuerSignIn:
             text = self._sealer.unseal(base64.b64decode(given.attempt, validate=True), _BOUND_TO)
             attempt = msgspec.json.decode(text, type=_Attempt)
         except (ValueError, Corrupt):
-            raise _failed("this sign-in was not begun by this cluster; try again") from None
+            raise _failed("this sign-in was not started on this cluster; try again") from None
         if not hmac.compare_digest(given.state.encode(), attempt.state.encode()):
-            raise _failed("the issuer's response belongs to another sign-in; try again")
+            raise _failed("the identity provider's response belongs to another sign-in; try again")
         if time.time() >= attempt.expires_s:
             raise _failed(f"the sign-in took more than {ATTEMPT_S // 60} minutes; try again")
         return attempt
@@ -202,15 +219,15 @@ class IssuerSignIn:
             identity = await self._issuers.verify(token, time.time(), config)
         except Refused as error:
             remedy = {
-                "ExpiredTokenException": "; compare the clocks of this host and the issuer",
-                "IDPCommunicationError": "; the log has the reason as oidc_keys_unavailable",
+                "ExpiredTokenException": "; compare the clocks of this host and the identity provider",
+                "IDPCommunicationError": "; for the reason, see the log event oidc_keys_unavailable",
             }
             raise _failed(error.message + remedy.get(error.code, "")) from None
         claims = dict(identity.claims)
         audiences = named if isinstance(named := claims.get("oaud"), tuple) else (named,)
         is_ours = config.client_id in audiences and claims.get("azp", config.client_id) == config.client_id
         if not is_ours:
-            raise _failed(f"the ID token is not one of {config.issuer} for the client {config.client_id!r}")
+            raise _failed(f"the ID token from {config.issuer} was not issued for the client {config.client_id!r}")
         if claims.get("nonce") != attempt.nonce:
             raise _failed("the ID token lacks the nonce of this sign-in")
         return identity
@@ -223,7 +240,12 @@ class IssuerSignIn:
         return known[1]
 
     async def _call[T](self, config: OidcConfig, what: str, call: Callable[[], Awaitable[T]]) -> T:
-        """Call an issuer. Raises Refused (SignInFailed), Unavailable (IssuerUnavailable)."""
+        """Run `call`, a request to an issuer, with a timeout and a concurrency limit. `what` describes the request in
+        the error message.
+
+        Raises Refused (SignInFailed) if the issuer rejects the request, and Unavailable (IssuerUnavailable) if the
+        request fails or times out.
+        """
         reason = "it did not respond in time"
         try:
             with trio.move_on_after(2 * FETCH_S):
@@ -232,13 +254,14 @@ class IssuerSignIn:
         except (OSError, ValueError, RecursionError) as error:
             reason = str(error)
             if isinstance(error, ssl.SSLCertVerificationError):
-                reason += "; oidc.ca_file names the authority of a private issuer"
+                reason += "; if the identity provider uses a private CA, set oidc.ca_file"
         _log.warning("oidc_sign_in_failed", issuer=config.issuer, reason=reason)
         raise Unavailable("IssuerUnavailable", f"the server could not {what} {config.issuer}: {reason}")
 
 
 async def _endpoints(config: OidcConfig) -> Discovery:
-    """The discovery document, with checked addresses. Raises as `fetch`."""
+    """Fetch the issuer's discovery document, and check that its endpoint URLs are secure. Raises the errors of
+    `fetch`."""
     found = await discover(fetch, config)
     secure_url(config, "authorization_endpoint", found.authorization_endpoint)
     secure_url(config, "token_endpoint", found.token_endpoint)
@@ -248,7 +271,10 @@ async def _endpoints(config: OidcConfig) -> Discovery:
 
 
 async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str) -> tuple[str, str]:
-    """Exchange the code for the ID token and the access token. Raises Refused (SignInFailed), and as `fetch`."""
+    """Exchange the authorization code for the ID token and the access token.
+
+    Raises Refused (SignInFailed) if the issuer returns no ID token, and the errors of `fetch`.
+    """
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": attempt.page}
     form |= {"client_id": config.client_id, "code_verifier": attempt.verifier}
     headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
@@ -263,9 +289,9 @@ async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code:
         if status == 200 and tokens.id_token:
             return tokens.id_token, tokens.access_token or ""
         if status == 200:
-            raise _failed("the issuer sent no ID token; it must allow the client the scope openid")
+            raise _failed("the identity provider sent no ID token; allow the scope openid for this client")
         reason = ": ".join(text[:200] for text in (tokens.error, tokens.error_description) if text)
-        said = f"the issuer refused to give a token ({reason or f'status {status}'})"
+        said = f"the identity provider refused the token request ({reason or f'status {status}'})"
         if tokens.error == "invalid_grant":
             raise _failed(f"{said}; the code was used already or has expired, so try again")
         if status not in (401, 403) and tokens.error not in ("invalid_client", "unauthorized_client"):
@@ -274,8 +300,8 @@ async def _tokens(config: OidcConfig, found: Discovery, attempt: _Attempt, code:
 
 
 def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:
-    """The headers and fields that authenticate the client, in both ways of RFC 6749, 2.3.1. Many issuers accept only
-    one way for each client, and do not publish which."""
+    """Return the headers and form fields for each way to authenticate the OAuth client (RFC 6749, 2.3.1). The caller
+    tries both ways, because many issuers accept only one for each client and do not publish which."""
     if not (config.client_secret_file or config.client_secret):
         return [({}, {})]
     try:
@@ -289,7 +315,7 @@ def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, s
 async def _body[T](request: Request, shape: type[T]) -> T:
     given = await read_json(request, shape, _BODY_BYTES_MAX, what="a sign-in")
     if given is None:
-        raise Refused("MalformedJSON", "the body is empty")
+        raise Refused("MalformedJSON", "the request body is empty")
     return given
 
 

@@ -1,4 +1,5 @@
-"""Links to objects. They lead to the object port if its address is known, and otherwise to the console's `relay`."""
+"""Creates presigned links to objects. A link points to the object port if its address is known, and otherwise to the
+console's `relay`."""
 
 import re
 import time
@@ -26,9 +27,13 @@ _BODY_BYTES_MAX = 16 * KIB
 
 
 class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request for a link. `save_as`: browsers store the object under this name instead of showing it.
-    `content_type` replaces that of the object. `origin` chooses one of `Links.origins`, or '' for the relay.
-    `inline`: browsers show an object that is stored as an attachment."""
+    """The body of a request for a presigned link.
+
+    * `save_as` makes browsers download the object under this file name instead of displaying it.
+    * `content_type` overrides the object's content type.
+    * `origin` is one of `Links.origins`, or '' for a link through the console's relay.
+    * `inline` makes browsers display an object that is stored as an attachment.
+    """
 
     bucket: str
     key: str
@@ -42,7 +47,8 @@ class LinkBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Links:
-    """Creates links. `url` is the public URL, if there is one. `ports` has the numbers of this process's ports."""
+    """Creates presigned links. `url` is the cluster's public URL, or empty. `ports` has the port numbers of this
+    process."""
 
     def __init__(
         self,
@@ -59,7 +65,8 @@ class Links:
         self._now = now
 
     def describe(self, request: Request) -> dict[str, object]:
-        """What the pages need to find the object port. Unless the URL `is_public`, it is a guess."""
+        """Return the addresses and the cluster id that the console's pages use to find the object port. If `is_public`
+        is false, `url` is only a guess."""
         return {
             "url": self.origin(request),
             "is_public": bool(self._url),
@@ -69,14 +76,14 @@ class Links:
         }
 
     def origin(self, request: Request) -> str:
-        """The object port for clients and shared links; '' if it is not known."""
+        """Return the base URL of the object port for S3 clients and shared links, or '' if it is unknown."""
         return self._url or self._on_same_host(request)
 
     def origins(self, request: Request) -> list[str]:
-        """Where this browser may reach the object port, the most likely first.
+        """Return the base URLs at which this browser may reach the object port, the most likely first.
 
-        A browser that has come straight to the operator port already accepts this host and its certificate, but may not
-        accept or reach the public URL.
+        A browser that connected directly to the operator port already reaches this host and trusts its certificate. It
+        may not reach or trust the public URL.
         """
         found = (self._on_same_host(request) if self._is_direct(request) else "", self.origin(request))
         return [*dict.fromkeys(filter(None, found))]
@@ -85,7 +92,8 @@ class Links:
         return request.headers.get("host", "").endswith(f":{self._ports['operator']}")
 
     def _on_same_host(self, request: Request) -> str:
-        """The object port at the console's host; '' if the request names no valid host."""
+        """Return the URL of the object port on the host in the request's Host header, or '' if that header is
+        invalid."""
         port = self._ports["object"]
         host = _HOST.fullmatch(request.headers.get("host", ""))
         if host is None:
@@ -94,16 +102,23 @@ class Links:
         return f"{request.scheme}://{host['name'].lower()}{'' if is_default else f':{port}'}"
 
     async def post(self, request: Request, key: SessionKey) -> Response:
-        """A link, signed with the key of the session. Raises Refused (MalformedJSON, InvalidArgument, InvalidKey)."""
+        """Return a link that is presigned with the credentials of the session.
+
+        Raises Refused (MalformedJSON, InvalidArgument, InvalidKey) if the request body is invalid.
+        """
         given = await read_json(request, LinkBody, _BODY_BYTES_MAX, what="a link")
         if given is None or not given.bucket or not given.key:
-            raise Refused("MalformedJSON", "the body must have bucket and key")
+            raise Refused("MalformedJSON", "the request body must have the fields bucket and key")
         if not 1 <= given.expires_s <= EXPIRES_S_MAX:
             raise Refused("InvalidArgument", f"expires_s is {given.expires_s}; it must be 1 to {EXPIRES_S_MAX}")
         if given.content_type is not None and not _TYPE.fullmatch(given.content_type):
-            raise Refused("InvalidArgument", f"content_type is {given.content_type[:80]!r}, which is no media type")
+            raise Refused(
+                "InvalidArgument", f"content_type is {given.content_type[:80]!r}, which is not a valid media type"
+            )
         if given.origin not in (None, "", *self.origins(request)):
-            raise Refused("InvalidArgument", "origin is no address of the object port; reload the page")
+            raise Refused(
+                "InvalidArgument", "the requested origin is not an address of the object port; reload the page"
+            )
         more = {"X-Amz-Security-Token": key.token} if key.token else {}
         if given.save_as is not None:
             more["response-content-disposition"] = f"attachment; filename*=UTF-8''{quote(given.save_as, safe='')}"
@@ -114,7 +129,7 @@ class Links:
         origin, relayed = given.origin, f"http://{SIGNED_HOST}"
         if origin is None and (self._url or self._is_direct(request)):
             origin = self.origin(request)
-        if given.method != "GET":  # the relay only reads
+        if given.method != "GET":  # the console's relay supports only GET
             origin = origin or self.origin(request)
         access = Access(origin or relayed, key.access_key, key.secret_key)
         name = Name(given.bucket, given.key, given.version)

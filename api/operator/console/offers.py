@@ -1,4 +1,5 @@
-"""The pages of a bucket that a session may use. Trying each page instead would fill the audit log with refusals."""
+"""Determines which console pages of a bucket a session may use. If the browser tried each page instead, the audit log
+would fill with denied requests."""
 
 import time
 from dataclasses import dataclass
@@ -27,13 +28,17 @@ _NEEDS_ONE_OF = {
 
 @dataclass(frozen=True, slots=True)
 class Offers:
-    """Requests must have the `authorization` of their session."""
+    """Checks which console pages of a bucket a session may use. Requests must carry the session's `authorization`
+    header."""
 
     authenticator: Authenticator
     authorizer: Authorizer
 
     async def get(self, request: Request) -> Response:
-        """The pages for the `bucket` and the `prefix` in the query. Raises Refused (NoSuchBucket), Unavailable."""
+        """Return the pages that the session may use for the `bucket` and `prefix` in the query string.
+
+        Raises Refused (NoSuchBucket) if the bucket does not exist, and Unavailable if the metadata cannot be read.
+        """
         query, pages = parse_query(request.query), []
         call = Call((await self.authenticator.sender(request))[0], request.deadline, request.request_id)
         facts = common_facts(request, time.time()) | {"s3:prefix": query.get("prefix", "")}

@@ -1,4 +1,4 @@
-"""Sign-in to the console with the name and the password of a user of the LDAP directory."""
+"""Console sign-in with an LDAP user name and password."""
 
 import time
 from copy import replace
@@ -26,17 +26,21 @@ class _Given(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 @dataclass(frozen=True, slots=True)
 class PasswordSignIn:
-    """Begins the sessions of the directory's users."""
+    """Starts console sessions for LDAP users."""
 
     users: LdapUsers
     sessions: Sessions
 
     async def sign_in(self, request: Request) -> Response:
-        """Check a password and set the cookie. Raises Refused (MalformedJSON, AccessDenied), Unavailable."""
+        """Check an LDAP user's password, and set the session cookie.
+
+        Raises Refused (MalformedJSON) for an invalid body, Refused (AccessDenied) if the user may not sign in, and
+        Unavailable if LDAP or the metadata cannot be reached.
+        """
         request.notes.action = f"sts:{ACTION}"
         given, began = await read_json(request, _Given, 8 * KIB, what="a sign-in"), trio.current_time()
         if given is None:
-            raise Refused("MalformedJSON", "the body must have name and password")
+            raise Refused("MalformedJSON", "the request body must have the fields name and password")
         user = await self.users.sign_in(given.name, given.password, request.notes)
         request, now = replace(request, deadline=request.deadline + trio.current_time() - began), int(time.time())
         session = Session(new_credentials().secret_key, now, now + self.sessions.lasts_s, name=user.name, ldap=user)

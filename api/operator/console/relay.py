@@ -1,9 +1,9 @@
-"""Serves presigned links at the console's own address, for a browser that does not find the object port.
+"""Serves presigned links at the console's own address, for a browser that cannot reach the object port.
 
-That happens if a container's object port has another number outside, or a proxy forwards only the console. The content
-comes from users, so it must not act with the console's origin: it is in a sandbox, never has the type of a script or a
-style sheet, and is an attachment unless it is plain text. A PDF goes to the browser's viewer, which has an origin of
-its own, and does not start in a sandbox.
+That happens if a container publishes the object port under another number, or if a proxy forwards only the console.
+Objects are untrusted content, so they must not run with the console's origin. An object is therefore served in a
+sandbox, never with the content type of a script or a style sheet, and as an attachment unless it is plain text. A PDF
+opens in the browser's viewer, which has its own origin and does not start in a sandbox.
 """
 
 import re
@@ -15,7 +15,7 @@ from cluster.errors import Refused
 RELAY_PATH = "/console/objects"
 
 SIGNED_HOST = "localhost"
-"""The host in the signature of these links. A proxy may change the real header."""
+"""The fixed host name that relayed links are signed for, because a proxy may change the real Host header."""
 
 _TEXT = "text/plain; charset=utf-8"
 _PDF = "application/pdf"
@@ -23,15 +23,19 @@ _MEDIA = re.compile(r"(image|audio|video)/[a-z0-9.+-]+")
 _REQUEST_HEADERS = ("if-range", "range", "user-agent")
 _RESPONSE_HEADERS = ("accept-ranges", "content-encoding", "content-range", "etag", "last-modified", "retry-after")
 _PROTECTION = (
-    ("x-frame-options", "SAMEORIGIN"),  # for previews
-    ("cross-origin-opener-policy", "unsafe-none"),  # browsers load no sandbox with another value
+    ("x-frame-options", "SAMEORIGIN"),  # lets the console show previews in a frame
+    ("cross-origin-opener-policy", "unsafe-none"),  # browsers refuse to load a sandboxed document with any other value
 )
 
 
 async def relay(s3_api: Handler, request: Request) -> Response:
-    """The response to a GET below `RELAY_PATH`. Only its signature authorizes it. Raises Refused (AccessDenied)."""
+    """Serve an object for a presigned GET request under `RELAY_PATH`. Only the signature authorizes the request, not
+    the session.
+
+    Raises Refused (AccessDenied) if the URL has no signature.
+    """
     if "X-Amz-Signature" not in parse_query(request.query):
-        raise Refused("AccessDenied", "the console serves objects only by its own links")
+        raise Refused("AccessDenied", "the console serves objects only through presigned links that it has created")
     sent = {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers} | {"host": SIGNED_HOST}
     response = await s3_api(replace(request, path=request.path.removeprefix(RELAY_PATH.encode()), headers=sent))
     found = {name.lower(): value for name, value in response.headers}

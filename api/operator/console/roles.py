@@ -1,4 +1,5 @@
-"""Gives the user of an issuer a role. It calls AssumeRoleWithWebIdentity of this process, as any client could."""
+"""Assigns an IAM role to a user who signed in through an OpenID Connect issuer. It calls this process's
+AssumeRoleWithWebIdentity, as any client could."""
 
 import re
 import time
@@ -35,7 +36,8 @@ _SHOWN_CLAIMS = ("sub", "email", "email_verified", "groups", "roles")
 
 @dataclass(frozen=True, slots=True)
 class Roles:
-    """The roles of `account`, which is root's."""
+    """Assumes IAM roles for users who sign in through an issuer. The roles belong to `account`, the account of the root
+    key."""
 
     meta: AccessMetadata
     iam_api: Handler
@@ -51,8 +53,12 @@ class Roles:
         user_info: tuple[Claim, ...],
         lasts_s: int,
     ) -> Session:
-        """A session of at most `lasts_s`, with the issuer's policies or the first configured role that trusts the
-        bearer of a token. Raises Refused (AccessDenied, SignInFailed), Unavailable."""
+        """Return a session for the holder of an ID token, valid for at most `lasts_s`. The session has the policies
+        that the issuer assigns, or else the first configured role that trusts the user.
+
+        Raises Refused (AccessDenied) if no role trusts the user, Refused (SignInFailed) if assuming a role fails for
+        another reason, and Unavailable if the metadata cannot be read.
+        """
         identity = replace(identity, claims=identity.claims + user_info)
         if config.gives_policies:
             return await self._by_policies(request, config, identity, lasts_s)
@@ -76,11 +82,14 @@ class Roles:
             if claim in _SHOWN_CLAIMS
         )
         raise Refused(
-            "AccessDenied", f"there is no role for you: {', '.join(reasons)}. The issuer sent: {shown[:1000]}"
+            "AccessDenied",
+            f"you cannot assume any of the configured roles: {', '.join(reasons)}. "
+            f"The identity provider sent these claims: {shown[:1000]}",
         )
 
     async def needed_claims(self, request: Request, session: Session, identity: "Identity") -> list[str]:
-        """The claims that an ID token lacks, and by which the role of its session might refuse or restrict the user."""
+        """Return the claims that are missing from an ID token, and that the policies of the session's role could use to
+        deny or restrict the user."""
         query = GetRoleIdentity(session.role_id)
         found = await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)
         names = restricting_claims(compiled(found.role.trust_policy, "trust"), identity.provider, identity.claims)
@@ -90,7 +99,7 @@ class Roles:
         return sorted(names)
 
     async def _by_policies(self, request: Request, config: OidcConfig, identity: "Identity", lasts_s: int) -> Session:
-        from api.protocols.iam.external.web import sign_in  # most clusters have no issuer
+        from api.protocols.iam.external.web import sign_in  # imported lazily, because most clusters have no issuer
 
         await self.meta.require_level(LEVEL, "Policies from an issuer")
         request.notes.user, now = _session_name(identity), int(time.time())
@@ -106,7 +115,7 @@ class Roles:
     async def _assume(self, request: Request, role: Role, given: dict[str, str]) -> Session | None:
         action = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role)}
         form = urlencode(action | given | {"DurationSeconds": role.session_s_max}).encode()
-        request.notes.resource = ""  # the logs name the last role that was tried
+        request.notes.resource = ""  # so that the logs show only the last role that was tried
         post = replace(request, method="POST", path=b"/", query=b"", body=WholeBody(form), length=len(form))
         response = await self.iam_api(post)
         if response.error_code == "AccessDenied":
@@ -117,12 +126,13 @@ class Roles:
             raise (Unavailable if response.status >= 500 else Refused)("SignInFailed", message)
         result = xml.parse(response.body, f"{_ACTION}Response").find(f"{_ACTION}Result")
         made = None if result is None else result.find("Credentials")
-        assert made is not None, "the action returns credentials"
+        assert made is not None, "a successful AssumeRoleWithWebIdentity always returns credentials"
         return open_session(self.sealer, made.value("AccessKeyId") or "", made.value("SessionToken") or "", time.time())
 
 
 def _session_name(identity: "Identity") -> str:
-    """How the console and the logs name the user. A user may be able to choose it at the issuer."""
+    """Return the user's name for the console and the logs. Do not trust this name: users may be able to choose it at
+    the issuer."""
     claims = dict(identity.claims)
     named = (claims.get(claim) for claim in ("email", "preferred_username"))
     name = next((text for text in named if isinstance(text, str) and text), identity.subject)

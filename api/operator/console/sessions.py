@@ -1,9 +1,11 @@
-"""Sessions of the console: an encrypted cookie that stands for an access key, an assumed role or an external user.
+"""Console sessions. A session is an encrypted cookie that represents an access key, an assumed role or an external
+user.
 
-A session has no permissions of its own. Each request gets the key of the session and is then decided like any other, so
-a session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a
-limited time. No process stores anything, so each request of a browser may go to another host. From level 4 on, the
-metadata has the sessions that were signed out, and each request reads that.
+A session has no permissions of its own. Each request is given the session's credentials, and is then authorized like
+any other request. A session therefore stops working when its access key is removed, is deactivated or gets a new
+secret, when its role is deleted, or when it expires. No process stores session state, so each request of a browser may
+go to a different host. From feature level 4, the metadata records the sessions that were signed out, and each request
+checks those records.
 """
 
 import secrets
@@ -37,25 +39,26 @@ from metaraft.protocol.iam.queries import ListAccessKeys
 from metaraft.protocol.queries.sign_outs import GetSignOuts, SignOuts
 
 _BOUND_TO = "console cookie"
-"""Stands for the access key in the token. No access key has a space, so no token of temporary credentials, which can be
-seen in presigned URLs, is a session of the console."""
+"""The text that a session cookie's encryption is bound to, in place of an access key. Access keys contain no spaces, so
+the session token of temporary credentials, which is visible in presigned URLs, cannot be used as a console cookie."""
 
 _BODY_BYTES_MAX = 4 * KIB
 
 _COOKIE_BYTES_MAX = 4000
-"""Browsers keep 4,096 bytes of name and value (RFC 6265, 6.1)."""
+"""The size limit of a session token. Browsers store up to 4,096 bytes for a cookie's name and value (RFC 6265, 6.1)."""
 
 _OF_OUTAGES = frozenset(
     b"/console/api/" + path for path in (b"session", b"operator/status", b"operator/events", b"operator/traffic")
 )
-"""What an operator reads to understand an outage. Only this is served while the sign-outs cannot be read."""
+"""The paths that an operator needs to diagnose an outage. Only these paths are served while the list of signed-out
+sessions cannot be read."""
 
 _OUTAGE_S = 1.0
-"""How long such a request waits for the metadata."""
+"""How long a request for one of `_OF_OUTAGES` waits for the metadata before it skips the sign-out check."""
 
 
 class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that signs in."""
+    """The body of a request to sign in with an access key."""
 
     access_key: str
     secret_key: str
@@ -65,9 +68,15 @@ class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class SessionFacts(msgspec.Struct, omit_defaults=True):
-    """What the console shows of its user. `places`: the buckets, or prefixes in them, that its permissions name; None
-    if it can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has.
-    `dn`: the entry of a user of the LDAP directory. `issuer`: who has given the user policies without a role."""
+    """What the console's pages are told about the signed-in user.
+
+    * `places` lists the buckets or prefixes that the user has permissions for, or is None if the user is not limited to
+      such a list.
+    * `actions` lists the administrative actions that the user may perform.
+    * `role` is the role of a user who signed in through an issuer.
+    * `dn` is the distinguished name of an LDAP user.
+    * `issuer` is the issuer that assigned policies to the user without a role.
+    """
 
     name: str
     access_key: str
@@ -82,7 +91,7 @@ class SessionFacts(msgspec.Struct, omit_defaults=True):
 
 
 class Sessions:
-    """Creates and opens sessions. `lasts_s` is how long a session lasts at most."""
+    """Creates and validates console sessions. `lasts_s` is the maximum lifetime of a session."""
 
     def __init__(
         self,
@@ -100,22 +109,27 @@ class Sessions:
         self._administrators = administrators
         self._authenticator = Authenticator(keyring)
         self._sealer = sealer
-        self._cookie = f"trilith-{cluster_id[:8]}"  # browsers send a cookie to all ports of a host
+        self._cookie = f"trilith-{cluster_id[:8]}"  # unique per cluster, because all ports of a host share cookies
         self.lasts_s = int(lasts_s)
 
     async def sign_in(self, request: Request) -> Response:
-        """Check a key and set the cookie. Raises Refused (InvalidCredentials, MalformedJSON), Unavailable."""
+        """Check an access key and its secret key, and set the session cookie.
+
+        Raises Refused (MalformedJSON) for an invalid body, Refused (InvalidCredentials) for a wrong key, and
+        Unavailable if the metadata cannot be read.
+        """
         given = await read_json(request, SignIn, _BODY_BYTES_MAX, what="a key")
         if given is None:
-            raise Refused("MalformedJSON", "the body must have access_key and secret_key")
+            raise Refused("MalformedJSON", "the request body must have the fields access_key and secret_key")
         principal = await self._authenticate(request, given)
         parent, mark = self._keyring.mark(principal)
         now = int(time.time())
-        nonce = secrets.token_hex(8)  # tells two sessions of one second apart
+        nonce = secrets.token_hex(8)  # distinguishes two sessions that start in the same second
         return await self.begin(request, Session(nonce, now, now + self.lasts_s, parent, mark))
 
     async def _authenticate(self, request: Request, given: SignIn) -> Principal:
-        """The name of a user stands for whichever of its keys has the secret."""
+        """Return the principal for the submitted credentials. If `access_key` is a user name, try the secret key with
+        each of that user's access keys."""
 
         def by_key(access_key: str) -> Awaitable[Principal]:
             pair, deadline, trace_id = f"Bearer {access_key}:{given.secret_key}", request.deadline, request.request_id
@@ -132,18 +146,22 @@ class Sessions:
             raise refusal from None
 
     async def begin(self, request: Request, session: Session) -> Response:
-        """Set the cookie of a session. Raises Refused (Unauthorized, SignInFailed), Unavailable."""
+        """Return a response that sets the cookie for `session` and describes the user.
+
+        Raises Refused (SignInFailed) if the session does not fit in a cookie, Refused (Unauthorized) if its key or role
+        is not valid, and Unavailable if the metadata cannot be read.
+        """
         token = seal_session(self._sealer, _BOUND_TO, session)
         if len(token) > _COOKIE_BYTES_MAX:
-            message = f"the session needs {len(token)} bytes, and browsers keep {_COOKIE_BYTES_MAX}"
-            raise Refused("SignInFailed", f"{message}; the issuer must send fewer session tags or groups")
+            message = f"the session cookie needs {len(token)} bytes, but the limit is {_COOKIE_BYTES_MAX}"
+            raise Refused("SignInFailed", f"{message}; the identity provider must send fewer session tags or groups")
         facts = await self._facts(request, session)
         request.notes.user, request.notes.access_key = facts.name, facts.access_key
         cookie = self._header(request, token, session.expires_s - session.issued_s)
         return json_response(200, facts, ("set-cookie", cookie))
 
     async def sign_out(self, request: Request) -> Response:
-        """End the session on all hosts. The cookie is removed even if that fails."""
+        """Revoke the session on all hosts. The browser's cookie is removed even if the revocation fails."""
         response = Response(204)
         try:
             with suppress_refused("Unauthorized", "LevelTooLow"):
@@ -156,18 +174,24 @@ class Sessions:
         return replace(response, headers=(*response.headers, ("set-cookie", self._header(request, "", 0))))
 
     async def get(self, request: Request) -> Response:
-        """Who is signed in. Raises Refused (Unauthorized)."""
+        """Return a description of the signed-in user. Raises Refused (Unauthorized) if the request has no valid
+        session."""
         return json_response(200, await self._facts(request, await self._valid(request)))
 
     async def key(self, request: Request) -> SessionKey:
-        """The key of the session, also noted for the logs. Raises Refused (Unauthorized), Unavailable, Corrupt."""
+        """Return the credentials of the request's session, and record the user for the logs.
+
+        Raises Refused (Unauthorized) if the session is not valid, Unavailable if the metadata cannot be read, and
+        Corrupt if the stored secret key cannot be decrypted.
+        """
         key, principal = await self._find(request, await self._valid(request))
         principal.note(request.notes)
         request.notes.access_key = key.access_key
         return key
 
     async def _valid(self, request: Request) -> Session:
-        """The session of a request, unless it was signed out."""
+        """Return the session of a request. Raises Refused (Unauthorized) if the session is missing, has expired or was
+        signed out."""
         session = self._open(request)
         ending, is_diagnosis = _ending(session), request.method == "GET" and request.path in _OF_OUTAGES
         until = trio.current_time() + _OUTAGE_S if is_diagnosis else request.deadline
@@ -188,7 +212,7 @@ class Sessions:
         try:
             return open_session(self._sealer, _BOUND_TO, token, time.time())
         except Refused:
-            raise Refused("Unauthorized", "the session has ended; sign in again") from None
+            raise Refused("Unauthorized", "the session has expired or is not valid; sign in again") from None
 
     async def _find(self, request: Request, session: Session) -> tuple[SessionKey, Principal]:
         deadline, trace_id = request.deadline, request.request_id
@@ -238,21 +262,23 @@ class Sessions:
         return ""
 
     def _header(self, request: Request, token: str, age_s: int) -> str:
-        has_tls = request.scheme == "https" or request.headers.get("origin", "").startswith("https:")  # to a proxy
+        # The Origin header reveals TLS that ends at a proxy.
+        has_tls = request.scheme == "https" or request.headers.get("origin", "").startswith("https:")
         path, secure = self.address.path(request), "; Secure" if has_tls else ""
         return f"{self._cookie}={token}; Path={path}; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
 
 
 def _ending(session: Session) -> SignOut:
-    """The command that ends a session. Its hashes use only fields that every release has."""
+    """Return the metadata command that signs a session out. Its hashes use only session fields that exist in every
+    release."""
     owner = (session.parent, session.role_id, session.name)
     hashes = (blake3(msgspec.json.encode(one)).digest(ID_BYTES) for one in (owner, (session.secret, session.issued_s)))
     return SignOut(next(hashes), next(hashes), session.expires_s)
 
 
 def _places(principal: Principal) -> tuple[str, ...] | None:
-    """What the permissions of a user, or of its key, name. None if one of its policies is not from
-    `api.core.access.permissions`."""
+    """Return the buckets and prefixes that a user or access key has permissions for. Return None for the root key, and
+    if any policy was not generated by `api.core.access.permissions`."""
     caller = principal.caller
     if caller.key_policy is not None:
         policies = [caller.key_policy]

@@ -1,4 +1,5 @@
-"""Signs requests to the S3 and IAM dialects of this process with the key of a session (Signature Version 4)."""
+"""Signs requests to the S3 and IAM APIs of this process with the credentials of a console session (Signature Version
+4)."""
 
 import base64
 import hashlib
@@ -14,7 +15,7 @@ from api.runtime.http.messages import Request, WholeBody
 
 @dataclass(frozen=True, slots=True)
 class SessionKey:
-    """The key that a session acts with. It has a `token` if it consists of temporary credentials."""
+    """The credentials that a console session uses. `token` is set only for temporary credentials."""
 
     access_key: str
     secret_key: str = field(repr=False)
@@ -22,12 +23,13 @@ class SessionKey:
 
     @property
     def headers(self) -> dict[str, str]:
-        """What a request needs beside its Authorization."""
+        """The headers that a request needs in addition to Authorization: the session token, if there is one."""
         return {SESSION_HEADER: self.token} if self.token else {}
 
 
 def signed(request: Request, key: SessionKey, service: str, body: bytes, now: float) -> Request:
-    """The request with another body and a signature for a service. Of its headers, only User-Agent remains."""
+    """Return a copy of the request with `body`, signed for `service`. User-Agent is the only original header that is
+    kept."""
     md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
     headers = {"content-md5": md5, "host": "localhost", HEADER: hashlib.sha256(body).hexdigest(), **key.headers}
     target = f"{canonical_paths(request.path)[0]}?{as_sent(request.query)}"

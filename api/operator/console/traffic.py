@@ -1,8 +1,8 @@
-"""What the console's charts show: requests, bytes and response times of this API process, and the space on disks.
+"""Collects the data for the console's charts: requests, bytes and response times of this API process, and disk usage.
 
-Every `STEP_S` seconds the increase of the counters, which the metrics have too, becomes one sample. The samples of
-`KEPT_S` are kept, so a chart is full as soon as it opens. Requests to the operator port are left out: the console sends
-them itself.
+Every `STEP_S` seconds, the increase of the request counters (the same counters as in the metrics) becomes one sample.
+Samples are kept for `KEPT_S`, so a chart is full as soon as it opens. Requests to the operator port are excluded,
+because the console itself sends them.
 """
 
 import time
@@ -27,7 +27,8 @@ KEPT_S = 1800
 
 
 class Sample(msgspec.Struct, frozen=True):
-    """One step that ended at `at_s` (Unix seconds). Rates are per second; response times are 0 without requests."""
+    """The traffic in one sampling interval, which ended at `at_s` (Unix seconds). Rates are per second. Response times
+    are 0 if there were no requests."""
 
     at_s: int
     requests: float
@@ -41,7 +42,7 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Traffic:
-    """Takes and keeps the samples."""
+    """Samples the request counters periodically, and keeps the recent samples for the console's charts."""
 
     def __init__(self, counters: RequestCounters, nodes: Nodes) -> None:
         self._counters = counters
@@ -50,12 +51,13 @@ class Traffic:
         self._before = self._totals()
 
     def _totals(self) -> list[int]:
-        """Requests, failed requests, received bytes, sent bytes; then the response times by bucket."""
+        """Return the current totals of requests, failed requests, received bytes and sent bytes, followed by the
+        response time histogram."""
         counters = self._counters
         requests = [
             (status, count)
             for (name, status, _), count in counters.requests.items()
-            if _is_shown(name) or (name == UNKNOWN and status >= 500)  # refused at once, when there are too many
+            if _is_shown(name) or (name == UNKNOWN and status >= 500)  # rejected unparsed, under overload
         ]
         failed = sum(count for status, count in requests if status >= 500)
         times = [histogram.counts for name, histogram in counters.first_bytes.items() if _is_shown(name)]
@@ -64,11 +66,11 @@ class Traffic:
         return [total, failed, counters.received_bytes, counters.sent_bytes, *by_bucket]
 
     def since(self, at_s: int) -> list[Sample]:
-        """The samples after a time, the oldest first."""
+        """Return the samples taken after `at_s`, oldest first."""
         return [sample for sample in self._samples if sample.at_s > at_s]
 
     def sample(self, seconds: float) -> None:
-        """End a step that took this long."""
+        """Record a sample for the interval that just ended, which lasted `seconds`."""
         totals = self._totals()
         requests, errors, received, sent, *times = map(sub, totals, self._before)
         self._before = totals
@@ -87,7 +89,7 @@ class Traffic:
         self._samples.append(sample)
 
     async def run(self) -> None:
-        """Sample until cancelled."""
+        """Record a sample every `STEP_S` seconds until cancelled."""
         began = trio.current_time()
         while True:
             await trio.sleep_until(began + STEP_S)
@@ -97,7 +99,8 @@ class Traffic:
 
 
 def traffic_blueprint(traffic: Traffic, process: str) -> Blueprint:
-    """The route of the samples after `?since=`, in Unix seconds. `process` is the name of this API process."""
+    """Return a blueprint with the route `/traffic`, which lists the samples after `?since=` (Unix seconds). `process`
+    is the name of this API process."""
     blueprint = Blueprint("traffic", __name__)
 
     @blueprint.get("/traffic<subpath:_ignored>")
@@ -116,8 +119,8 @@ def _is_shown(operation: str) -> bool:
 
 
 def quantile(counts: Sequence[int], share: float) -> float:
-    """The duration that this share of the requests stays below, 0 without requests. Within a bucket it is interpolated,
-    as Prometheus does."""
+    """Return the `share` quantile of a response time histogram, or 0 if the histogram is empty. The value is
+    interpolated within a histogram bucket, as in Prometheus."""
     sums = list(accumulate(counts))
     rank = share * sums[-1]
     if not rank:

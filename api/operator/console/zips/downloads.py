@@ -1,12 +1,13 @@
-"""The two requests that download a zip file.
+"""Downloads of zip files, which take two requests.
 
-1. The page sends its selection to `POST /console/api/zip`. The answer says what the file would have, and which objects
-   cannot be read. It has a ticket for the selection without those objects.
-2. The page sends the ticket to `POST /console/zip` as a form, because browsers stream only a navigation to the disk.
-   A form cannot have the header `x-console`. Instead the ticket proves that a page of the console asked for the file.
+1. The page sends its selection to `POST /console/api/zip`. The response summarizes the zip file and lists the objects
+   that cannot be read. It includes a signed ticket for the selection without those objects.
+2. The page submits the ticket to `POST /console/zip` as a form, because browsers stream a response to disk only for a
+   navigation. A form cannot set the `x-console` header, so the ticket proves that a page of the console requested the
+   file.
 
-Each listing and each object is a request to the REST API with the session's key. If one fails during the download, the
-connection is cut.
+Each listing and each object read is a request to the REST API with the session's credentials. If such a request fails
+during the download, the connection is closed.
 """
 
 import hmac
@@ -35,7 +36,8 @@ from cluster.memory import memory_budget
 
 SELECTION_BYTES_MAX = 4 * MIB
 NAMES_BYTES_MAX = 16 * MIB
-"""The names stay in memory until the end of the file, where its directory repeats them."""
+"""The limit on the total size of the keys in one zip file. The names stay in memory, because the central directory at
+the end of the file repeats them."""
 
 UNREADABLE_MAX = 1000
 _CHECKS_AT_ONCE = 16
@@ -43,8 +45,8 @@ _PASSED = ("authorization", "host", "user-agent", SESSION_HEADER)
 
 
 class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Objects of a bucket: the `keys` and all that begin with one of the `prefixes`, but `without` some. All are
-    relative to `folder`, as the names in the file are."""
+    """The objects selected for a zip file: the `keys`, plus all keys that start with one of the `prefixes`, minus the
+    keys in `without`. All of them are relative to `folder`, like the names in the zip file."""
 
     bucket: str
     folder: str = ""
@@ -54,14 +56,15 @@ class Selection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Unreadable(msgspec.Struct):
-    """An object that the file would lack, and why."""
+    """An object that is left out of the zip file because it cannot be read, with the error message."""
 
     key: str
     message: str
 
 
 class Plan(msgspec.Struct):
-    """What a zip file would have. `renamed` counts the objects whose keys are no safe names."""
+    """A summary of a zip file before it is downloaded. `renamed` counts the objects whose keys are not safe as file
+    names."""
 
     objects: int = 0
     bytes: int = 0
@@ -72,7 +75,7 @@ class Plan(msgspec.Struct):
 
 @dataclass(frozen=True, slots=True)
 class _Found:
-    """An object, with its key relative to the folder and its name in the file."""
+    """A selected object, with its key relative to the selected folder and its name in the zip file."""
 
     key: str
     name: str
@@ -80,7 +83,7 @@ class _Found:
 
 
 class Zips:
-    """Plans and sends zip files. Requests must have the `authorization` of their session."""
+    """Plans and streams zip files. Requests must carry the session's `authorization` header."""
 
     def __init__(self, rest_api: Handler, limits: Limits, deadline_s: float) -> None:
         self._reader = partial(_Reader, rest_api, memory_budget.zip_entries_max(limits), deadline_s)
@@ -88,16 +91,20 @@ class Zips:
         self._running = 0
 
     async def plan(self, request: Request) -> Response:
-        """Check each object of a selection. Raises Refused (MalformedJSON, TooManyEntries, and as a listing)."""
+        """Check that each selected object can be read, and return a `Plan` with the download ticket.
+
+        Raises Refused: MalformedJSON for an invalid body, TooManyEntries if the selection is too large, or the error of
+        a failed listing.
+        """
         selection = await read_json(
             request, Selection, SELECTION_BYTES_MAX, what="a selection", limit="selection_bytes_max"
         )
         if selection is None:
-            raise Refused("MalformedJSON", "the body must have a bucket, and keys or prefixes")
+            raise Refused("MalformedJSON", "the request body must have a bucket, and either keys or prefixes")
         reader, plan = self._reader(request, selection), Plan()
 
         async def check(found: _Found) -> None:
-            response = await reader.object(found.key)  # its content is read only when its stream is opened
+            response = await reader.object(found.key)  # reads no content, because the response stream is never opened
             if response.status == 200:
                 plan.objects += 1
                 plan.bytes += found.listed.size
@@ -120,8 +127,13 @@ class Zips:
         return json_response(200, plan)
 
     async def download(self, request: Request) -> Response:
-        """The file for the `ticket` of a form. Raises Refused (AccessDenied, EntityTooLarge)."""
-        form = await read_whole(request, 4 * SELECTION_BYTES_MAX, limit="ticket_bytes_max")  # it is percent-encoded
+        """Stream the zip file for the `ticket` field of a submitted form.
+
+        Raises Refused (AccessDenied) if the ticket's signature is wrong, and Refused (EntityTooLarge) if the form is
+        too large.
+        """
+        # percent-encoding enlarges the ticket.
+        form = await read_whole(request, 4 * SELECTION_BYTES_MAX, limit="ticket_bytes_max")
         proof, _, text = parse_query(form).get("ticket", "").partition(" ")
         if not hmac.compare_digest(proof.encode(), _proof(request, text).encode()):
             raise Refused("AccessDenied", "only pages of the console may send this request")
@@ -142,7 +154,7 @@ class Zips:
     @contextmanager
     def _admitted(self) -> Iterator[None]:
         if self._running >= self._most:
-            message = f"{self._most} zip files are in progress; try again"
+            message = f"the limit of {self._most} concurrent zip downloads is reached; try again later"
             raise Unavailable("SlowDown", message, limit={"zips_max": self._most})
         self._running += 1
         try:
@@ -153,7 +165,8 @@ class Zips:
 
 @dataclass(frozen=True, slots=True)
 class _Reader:
-    """Reads a selection with the permissions of a request. Each call to the REST API has `deadline_s`."""
+    """Reads the selected objects with the permissions of a request. Each call to the REST API has a timeout of
+    `deadline_s`."""
 
     rest_api: Handler
     entries_max: int
@@ -162,15 +175,19 @@ class _Reader:
     selection: Selection
 
     async def find(self) -> list[_Found]:
-        """All objects of the selection. Raises Refused (TooManyEntries), and the errors of a listing."""
-        if len(self.selection.keys) + len(self.selection.prefixes) > self.entries_max:  # each costs a listing
+        """Return all selected objects.
+
+        Raises Refused (TooManyEntries) if the selection is too large, or the error of a failed listing.
+        """
+        # Each key and each prefix needs a listing request.
+        if len(self.selection.keys) + len(self.selection.prefixes) > self.entries_max:
             raise self._too_many()
         names, found, names_bytes = Names(), dict[str, _Found](), 0
         async with aclosing(self._listed()) as objects:
             async for listed in objects:
                 key = listed.key.removeprefix(self.selection.folder)
                 if key in found or key in self.selection.without or not (key or listed.size):
-                    continue  # the last is the empty object that stands for the folder itself
+                    continue  # skips duplicates, exclusions and the folder's own empty marker object
                 found[key] = _Found(key, names.add(key, is_empty=not listed.size), listed)
                 names_bytes += len(listed.key.encode())
                 if names.count > self.entries_max or names_bytes > NAMES_BYTES_MAX:
@@ -178,8 +195,8 @@ class _Reader:
         return [*found.values()]
 
     def _too_many(self) -> Refused:
-        most = f"{self.entries_max:,} files and folders, with {NAMES_BYTES_MAX // MIB} MiB of names"
-        message = f"a zip file can have {most}; select fewer, or use an S3 client"
+        most = f"{self.entries_max:,} files and folders, whose names total at most {NAMES_BYTES_MAX // MIB} MiB"
+        message = f"a zip file can contain up to {most}; select fewer objects, or use an S3 client"
         return Refused("TooManyEntries", message, limit={"zip_entries_max": self.entries_max})
 
     async def _listed(self) -> AsyncGenerator[ObjectEntry]:
@@ -187,7 +204,7 @@ class _Reader:
         for key in sorted(self.selection.keys):
             first = (await self._page(prefix=folder + key, limit="1")).objects
             if not first or first[0].key != folder + key:
-                raise Refused("NoSuchKey", f"there is no {(folder + key)[:200]!r} any more")
+                raise Refused("NoSuchKey", f"the selected object {(folder + key)[:200]!r} does not exist")
             yield first[0]
         outer: str | None = None
         for prefix in sorted(self.selection.prefixes):
@@ -202,7 +219,8 @@ class _Reader:
                 cursor = page.cursor
 
     async def entries(self, objects: Sequence[_Found]) -> AsyncGenerator[Entry]:
-        """The objects as they are now, each with a note for the audit log. Raises the error of the first that fails."""
+        """Yield a zip entry with the current content of each object, and record each read for the audit log. Raises the
+        error of the first object that cannot be read."""
         notes = self.request.notes
         notes.action, notes.resource, notes.objects = "s3:GetObject", f"arn:aws:s3:::{self.selection.bucket}", []
         for found in objects:
@@ -215,7 +233,7 @@ class _Reader:
             yield Entry(found.name, response.length or 0, changed_s, opened(response.stream or response.body))
 
     async def object(self, key: str, notes: Notes | None = None) -> Response:
-        """The response to a GET of an object."""
+        """Send a GET request for an object to the REST API, and return the response."""
         return await self._get(f"/{quote(self.selection.folder + key, safe='')}", "", notes or Notes())
 
     async def _page(self, **query: str) -> ObjectPage:
@@ -245,12 +263,14 @@ def _error(response: Response) -> TrilithError:
 
 
 def _proof(request: Request, selection: str) -> str:
-    """Only the server can compute it, because scripts do not have the secret key of a session."""
+    """Return the HMAC that signs a download ticket. Only the server can compute it, because scripts in the browser do
+    not have the session's secret key."""
     return hmac.new(request.headers["authorization"].encode(), f"zip {selection}".encode(), "sha256").hexdigest()
 
 
 def _file_name(selection: Selection) -> str:
-    """The zip is named after the only selected folder, or else after the folder or bucket around the selection."""
+    """Return the name of the zip file. The file is named after the selected folder if only one is selected, and
+    otherwise after the folder or bucket that contains the selection."""
     only = next(iter(selection.prefixes)) if len(selection.prefixes) == 1 and not selection.keys else ""
     path = selection.folder + (only if only.endswith("/") else "")
     return f"{path.rstrip('/').rpartition('/')[2] or selection.bucket}.zip"

@@ -1,7 +1,8 @@
-"""The names of the entries in a zip file. Pure.
+"""Turns object keys into safe names for the entries of a zip file. Does no I/O.
 
-A key is any text, but the name of an entry becomes a path on the computer that unpacks it. So a name never leaves the
-folder that it is unpacked in, on any system. Nor does one entry replace another, even where names ignore case.
+A key can be any text, but an entry's name becomes a path on the computer that unpacks the file. So a name must never
+point outside the target folder, on any operating system. An entry must also never overwrite another entry, even on a
+case-insensitive file system.
 """
 
 import re
@@ -9,12 +10,14 @@ import unicodedata
 from dataclasses import dataclass, field
 
 _UNSAFE = re.compile(r"[\x00-\x1f\x7f\\]|(?<=^.):")
-"""Control characters, and what Windows reads as a separator or as a drive."""
+"""Matches the characters that are unsafe in a file name: control characters, and the backslash and drive colon of
+Windows."""
 
 
 @dataclass(slots=True)
 class _Folder:
-    """`folders` are by their part of the key. `taken` has the names in use, each with the last number added to it."""
+    """A folder in the zip file. `folders` maps a segment of a key to its subfolder. `taken` maps each name in use to
+    the last number that was appended to make a duplicate unique."""
 
     path: str
     folders: dict[str, "_Folder"] = field(default_factory=dict)
@@ -22,14 +25,16 @@ class _Folder:
 
 
 class Names:
-    """Gives each key a name of its own. `count` is the number of files and folders so far."""
+    """Assigns each object key a unique, safe name in the zip file. `count` is the number of files and folders so
+    far."""
 
     def __init__(self) -> None:
         self._root = _Folder("")
         self.count = 0
 
     def add(self, key: str, *, is_empty: bool) -> str:
-        """The name of an object. An empty object whose key ends with a slash is a folder, and so is its name."""
+        """Return a unique entry name for an object. An empty object whose key ends with a slash becomes a folder
+        entry."""
         *parts, last = key.split("/")
         folder = self._root
         for part in parts:
@@ -39,7 +44,7 @@ class Names:
         return folder.path if parts and not last and is_empty else self._take(folder, last)
 
     def _take(self, folder: _Folder, part: str) -> str:
-        # Windows drops dots and spaces at the end. Replacing them also takes care of `.` and `..`.
+        # Windows drops trailing dots and spaces, so replace them with underscores. This also makes `.` and `..` safe.
         name = wanted = _UNSAFE.sub("_", part).rstrip(". ").ljust(len(part) or 1, "_")
         stem, dot, suffix = wanted.rpartition(".")
         while _folded(name) in folder.taken:

@@ -1,7 +1,7 @@
-"""Writes a zip file piece by piece, without going back. Source: PKWARE's APPNOTE.TXT.
+"""Writes a zip file as a stream, without seeking. Source: PKWARE's APPNOTE.TXT.
 
-Entries are deflated at level 0. That costs no more than storing them, and programs that read a zip file from its
-beginning can find the end of each entry. `zipfile` uses Zip64 where sizes or counts need it.
+Entries are deflated at level 0. That costs no more than storing them uncompressed, and lets tools that read a zip file
+sequentially find the end of each entry. `zipfile` uses Zip64 where sizes or counts require it.
 """
 
 import stat
@@ -18,19 +18,20 @@ from cluster.errors import TrilithError
 
 if TYPE_CHECKING:
     import zipfile
-else:  # many clusters send no archive
+else:  # imported lazily, because many clusters never send a zip file
     zipfile = import_lazily("zipfile")
 
 _SEARCHED_BYTES = 2**16 + 22
-"""So far from the end of a file, programs search for the record that ends a zip file."""
+"""How far back from the end of a file zip readers search for the end-of-central-directory record."""
 
 _UNIX_TIME = struct.Struct("<HHBI")
-"""The extra field 0x5455, because the entry's own time has no time zone."""
+"""The layout of the extended timestamp field (0x5455). It is needed because the standard timestamp of a zip entry has
+no time zone."""
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A file, or a folder if `name` ends with a slash."""
+    """An entry of a zip file: a file, or a folder if `name` ends with a slash."""
 
     name: str
     size: int
@@ -39,7 +40,7 @@ class Entry:
 
 
 class _Pending:
-    """A file that cannot seek, and whose content is taken out as it is written."""
+    """A non-seekable file object that buffers written bytes until `take` removes them."""
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
@@ -60,7 +61,8 @@ class _Pending:
 
 
 async def zipped(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
-    """The pieces of a zip file. After an error the pieces lack the directory, without which the file does not open."""
+    """Yield the bytes of a zip file that contains `entries`. After an error the central directory is omitted, so the
+    incomplete file cannot be opened."""
     pending = _Pending()
     try:
         with zipfile.ZipFile(pending, "w") as archive:
@@ -72,7 +74,7 @@ async def zipped(entries: AsyncIterable[Entry]) -> AsyncGenerator[bytes]:
                             if written := pending.take():
                                 yield written
     except TrilithError:
-        yield bytes(_SEARCHED_BYTES)  # otherwise the end of a zip file among the entries would pass for this file's
+        yield bytes(_SEARCHED_BYTES)  # padding, so that readers do not mistake a nested zip file's directory for ours
         raise
     yield pending.take()
 
