@@ -1,4 +1,4 @@
-"""Which lines inside the functions of the product the seeds of `trilith chaos whole` execute."""
+"""Measures which lines in the product's functions the seeds of `trilith chaos whole` execute."""
 
 import inspect
 import sys
@@ -16,7 +16,7 @@ PARTS = {
     "data path": ("api/core/data/**/*.py",),
     "steward": ("api/steward/**/*.py",),
     "mirrors": ("metaraft/mirror/*.py",),
-    "mending": ("metaraft/repair/*.py",),
+    "metadata repair": ("metaraft/repair/*.py",),
     "backup": ("api/host/backup/*.py", "metaraft/backup/*.py"),
     "recovery": ("api/host/recovery/*.py", "metaraft/recovery/**/*.py"),
     "S3": ("api/protocols/s3/**/*.py",),
@@ -26,7 +26,7 @@ _ROOT = Path(__file__).parents[2]
 
 
 def record_into(lines: dict[str, list[int]]) -> None:
-    """From now on, add each line that runs for the first time, by the relative path of its file."""
+    """Start recording each executed line number in `lines`, under the relative path of its file."""
     monitoring, prefix = sys.monitoring, f"{_ROOT}/"
 
     def note(code: CodeType, line: int) -> object:
@@ -40,7 +40,7 @@ def record_into(lines: dict[str, list[int]]) -> None:
 
 
 def table(executed: Mapping[str, set[int]]) -> str:
-    """The share of each part, in Markdown."""
+    """Return a Markdown table with the share of executed lines in each part of the product."""
     rows = ["| part | lines | executed |", "|---|---|---|"]
     for part, patterns in PARTS.items():
         total = run = 0
@@ -53,7 +53,7 @@ def table(executed: Mapping[str, set[int]]) -> str:
 
 
 def _lines_in_functions(code: CodeType) -> Iterator[int]:
-    if code.co_flags & inspect.CO_OPTIMIZED:  # neither a module nor a class
+    if code.co_flags & inspect.CO_OPTIMIZED:  # set for functions, but not for module or class bodies
         yield from (line for _, _, line in code.co_lines() if line and line != code.co_firstlineno)
     for inner in code.co_consts:
         if isinstance(inner, CodeType):

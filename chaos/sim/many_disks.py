@@ -1,8 +1,8 @@
-"""What requests, idle processes and the steward's passes cost with many disks.
+"""Measures the cost of requests, idle processes and the steward's background passes in a cluster with many disks.
 
-The API's data path, the steward and the state machine are the product's. They run in one process and in virtual time,
-with the daemons and the network of `chaos.sim.chunks`. So the CPU time has no share for HTTP, TLS, Raft or files: it
-shows the part of a cost that depends on the number of disks.
+The API's data path, the steward and the state machine are the product's own code. They run in one process and in
+virtual time, with the daemons and the network of `chaos.sim.chunks`. So the CPU time excludes HTTP, TLS, Raft and file
+I/O: it shows the part of each cost that depends on the number of disks.
 """
 
 import time
@@ -41,14 +41,14 @@ from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.queries.objects import GetObject
 
 HOST_DISKS = 10
-"""Disks of one host, which is a zone. There are at least three hosts."""
+"""The number of disks per host. Each host is a zone, and there are at least three hosts."""
 
 IDLE_S = 20.0
 SCHEME = Replicated(3)
 
 
 class Cost(msgspec.Struct, kw_only=True):
-    """The cost of one `unit` of some work: CPU time, calls to chunk daemons, and bytes of the metadata's responses."""
+    """The cost of one `unit` of some work: CPU time, calls to chunk daemons, and bytes of metadata responses."""
 
     work: str
     unit: str
@@ -72,7 +72,7 @@ class _CountingState(State):
 
 
 class Site:
-    """This many daemons, and the metadata, with the product's default timings."""
+    """A simulated cluster with `disks` chunk daemons and the metadata. It uses the product's default timings."""
 
     def __init__(self, world: World, disks: int) -> None:
         self.world = world
@@ -87,7 +87,8 @@ class Site:
 
     @asynccontextmanager
     async def process(self, name: str) -> AsyncIterator[tuple[MetadataClient, Nodes, trio.Nursery]]:
-        """The connections of an API process or steward, once it has polled all daemons, and its tasks."""
+        """Start an API process or a steward, and yield its metadata client, daemon clients and nursery once it has
+        polled all daemons."""
         process, config = Process(self.world, name), self.world.config
         meta = MetadataClient(self.world, process, self.state)
         nodes = _CountingClient.to_all(self.world, process, self.daemons, meta)
@@ -101,13 +102,16 @@ class Site:
 
 
 def simulated(disks: int, play: Callable[[Site], Awaitable[None]]) -> None:
-    """Run `play` on a new site, in virtual time."""
+    """Run `play` in virtual time on a new simulated cluster with `disks` disks."""
     world = World(0, Transcript(), VirtualClock())
     run_world(world, lambda _nursery: play(Site(world, disks)))
 
 
 def run(disks: int, objects: int) -> list[Cost]:
-    """Measure `disks` disks with objects of one chunk. Raises RuntimeError if a pass leaves work undone."""
+    """Measure all costs in a cluster with `disks` disks and `objects` objects of one chunk each.
+
+    Raises RuntimeError if a pass of the steward leaves work undone.
+    """
     costs: list[Cost] = []
     simulated(disks, lambda site: _Measurement(site, objects, costs).run())
     return costs
@@ -152,7 +156,7 @@ class _Measurement:
         for work, request in (("PUT", put), ("GET", get)):
             with self._measuring(work, "request", len(self._keys)):
                 await self._for_all_keys(request)
-        await trio.sleep(1)  # for the late acknowledgements
+        await trio.sleep(1)  # lets the late acknowledgements arrive
 
     async def _passes(self, meta: MetadataClient, nodes: Nodes) -> None:
         timings, chunks = self._site.world.config.timings, len(self._keys)
@@ -160,7 +164,7 @@ class _Measurement:
         reconciler = Reconciler(meta, nodes, timings)
         with self._measuring("check of all replicas", "chunk", chunks):
             found = await reconciler.count(epoch)
-        _require(found.chunks == chunks and not found.to_do, f"the check has found {found}")
+        _require(found.chunks == chunks and not found.to_do, f"the replica scan returned an unexpected result: {found}")
         with self._measuring("search for orphans", "chunk", chunks):
             for node in nodes.up():
                 await OrphanSweep(meta, nodes, timings).sweep(node)
@@ -169,10 +173,11 @@ class _Measurement:
         collector = GarbageCollector(meta, nodes, horizon, timings)
         with self._measuring("garbage collection", "chunk", chunks):
             for name in ("first", "second"):  # the first round only removes the references
-                await _commit(meta, CreateBucket(name, "owner", SCHEME))  # a later revision, for the horizon
+                # Creates a later revision, so that the horizon can advance.
+                await _commit(meta, CreateBucket(name, "owner", SCHEME))
                 horizon.note(meta.state_time_ms, self._site.state.revision())
                 await collector.round(epoch, tally)
-        _require(tally.deleted == SCHEME.n * chunks, f"the garbage collection has done {tally}")
+        _require(tally.deleted == SCHEME.n * chunks, f"garbage collection did not delete all replicas: {tally}")
 
     async def _for_all_keys(self, request: Callable[[str], Awaitable[object]], clients: int = 64) -> None:
         keys = iter(self._keys)

@@ -1,4 +1,5 @@
-"""Random faults: the seed draws which kinds occur, when each is injected, and when it ends."""
+"""Random faults for the Raft simulator. The seed decides which kinds of faults occur, when each is injected, and how
+long it lasts."""
 
 from collections.abc import Callable, Sequence
 
@@ -15,38 +16,43 @@ from chaos.sim.faults.slow_leader import SlowLeader
 from chaos.sim.faults.stale_reads import StaleReads
 
 KINDS_MAX = 8
-"""Kinds of faults in one seed: few, so that each occurs often enough to coincide with itself."""
+"""The maximum number of fault kinds in one seed. It is small so that each kind occurs often enough to overlap with
+itself."""
 
 LEADER_CHANCE = 0.3
-"""How often a fault is aimed at the leader."""
+"""The probability that a fault is aimed at the leader."""
 
 FAULT_S = 1.5
-"""Mean duration of a fault (around the election timeouts)."""
+"""Mean duration of a fault. It is close to the election timeouts."""
 
 AWAY_S = 2.0
-"""Minimum length of a long absence: a log is cut once a second."""
+"""The minimum time for which the "long absence" fault cuts off a member. It covers a log compaction, which happens once
+a second."""
 
 SCENARIO_S_MAX = 20.0
-"""How long a scenario may go on after the last fault (each has a few steps of at most some seconds)."""
+"""How long a scenario may continue after fault injection stops. A scenario has a few steps of at most a few seconds
+each."""
 
 type Inject = Callable[[Faults], bool]
-"""Injects a fault; False: it does not apply now."""
+"""A function that injects one fault. It returns False if the fault is not possible in the current state."""
 
 KINDS: dict[str, Inject] = {}
-"""All kinds of faults, by the name under which they are counted."""
+"""The function that injects each kind of fault, by the name under which the report counts it."""
 
 ELECTION_KINDS: set[str] = set()
-"""The kinds that cause elections: a seed with colliding elections has no others."""
+"""The kinds of faults that cause elections. A seed with colliding elections uses only these kinds."""
 
 SCENARIOS = ("re-elected leader", "replaced entry", "late answers", "stale reads", "late snapshot", "slow leader")
-"""The only kinds in a seed of scripted scenarios: nothing else disturbs them there."""
+"""The fault kinds that are scripted scenarios. A scripted seed uses only these, so that no other fault disturbs
+them."""
 
 BETWEEN_MEMBERS = frozenset({"partition", "long absence"})
-"""The kinds that need more than one member."""
+"""The kinds of faults that need more than one member."""
 
 
 def kind(name: str, *, elections: bool = False) -> Callable[[Inject], Inject]:
-    """Register a kind of fault. Its place among the others is part of what a seed means."""
+    """Return a decorator that registers a kind of fault. The order of registration determines which faults a seed
+    picks."""
 
     def register(inject: Inject) -> Inject:
         KINDS[name] = inject
@@ -58,10 +64,10 @@ def kind(name: str, *, elections: bool = False) -> Callable[[Inject], Inject]:
 
 
 class Faults:
-    """Injects some kinds of faults into one cluster, as its seed draws them."""
+    """Injects random faults into one simulated cluster. The seed picks a few kinds of faults."""
 
     def __init__(self, cluster: Cluster, scenarios: Sequence[str] = SCENARIOS) -> None:
-        """`scenarios` are the kinds of faults if the cluster is scripted."""
+        """Pick the kinds of faults for this seed. A scripted cluster gets only the kinds in `scenarios`."""
         self.cluster = cluster
         self.world = cluster.world
         self.network = cluster.network
@@ -80,13 +86,16 @@ class Faults:
         self._scenario: Scenario | None = None
 
     def begin(self) -> None:
-        """Inject faults from now on."""
+        """Start injecting faults."""
         self.going = True
         self._next()
 
     def end(self) -> None:
-        """Inject no more faults. Those in effect stay until the cluster is healed. A scripted cluster runs on until its
-        scenario has ended: the longest would else hardly ever reach its goal."""
+        """Stop injecting faults. Active faults stay in effect until the cluster is healed.
+
+        A scripted cluster keeps running until its current scenario has finished. Otherwise the longest scenarios would
+        hardly ever reach their goal.
+        """
         self.going = False
         if self.cluster.scripted:
             self.cluster.wait(SCENARIO_S_MAX, lambda: self._scenario is None)
@@ -102,14 +111,14 @@ class Faults:
         self.world.at(self.world.random_delay(self._pause_s), self._next)
 
     def _random_member(self) -> Member[Process]:
-        """Any member, and often the leader, if there is one."""
+        """Return a random member, with a bias towards the leader if there is one."""
         leader = self.cluster.leading()
         if leader is not None and self.world.chance(LEADER_CHANCE):
             return self.cluster.members[leader]
         return self.cluster.members[self.world.random.choice(self.cluster.slots)]
 
     def _random_hosts(self) -> tuple[int, int]:
-        """Two hosts, at least one of which is a member."""
+        """Return two different random hosts, at least one of which is a member."""
         one = self._random_member().slot
         other = self.world.random.choice([host for host in self._hosts() if host != one])
         return (one, other) if self.world.chance(0.5) else (other, one)
@@ -127,17 +136,17 @@ class Faults:
 
     @kind("kill", elections=True)
     def kill(self) -> bool:
-        """kill -9: the machine keeps running."""
+        """Kill a random member's process, as `kill -9` does. Its machine keeps running."""
         return self._end(self._random_member(), power_cut=False)
 
     @kind("power cut", elections=True)
     def cut_power(self) -> bool:
-        """A machine loses its power."""
+        """Cut the power of a random member's machine."""
         return self._end(self._random_member(), power_cut=True)
 
     @kind("kill all")
     def kill_all(self) -> bool:
-        """All members die at once, by kill -9 or by power cuts."""
+        """Kill all members at the same time, either with `kill -9` or with power cuts."""
         power_cut = self.world.chance(0.6)
         ended = [self._end(member, power_cut=power_cut) for member in self.cluster.members.values()]
         return any(ended)
@@ -151,7 +160,7 @@ class Faults:
 
     @kind("die soon")
     def die_soon(self) -> bool:
-        """A process dies at one of its next crash points."""
+        """Schedule a random member to crash at one of its next crash points."""
         member = self._random_member()
         if member.process is None or member.crash_after is not None:
             return False
@@ -161,13 +170,16 @@ class Faults:
 
     @kind("power cut in a sync", elections=True)
     def cut_power_syncing(self) -> bool:
-        """A machine loses its power during its next sync, where a busy one is most of the time."""
+        """Cut the power of a random member during its next disk sync. A busy member spends most of its time in
+        syncs."""
         return self._end_syncing(self._random_member(), power_cut=True)
 
     @kind("kill in a sync", elections=True)
     def kill_syncing(self) -> bool:
-        """A process is killed during its next sync, and its machine loses its power in the first sync of the next
-        process, which has read from the page cache what no sync covered."""
+        """Kill a random member during its next sync, and cut its power during the first sync after its restart.
+
+        By then, the restarted process has read unsynced data from the page cache.
+        """
         return self._end_syncing(self._random_member(), power_cut=False)
 
     def _end_syncing(self, member: Member[Process], *, power_cut: bool) -> bool:
@@ -179,7 +191,7 @@ class Faults:
 
     @kind("die starting")
     def die_starting(self) -> bool:
-        """A process dies while it opens its journal."""
+        """Start a stopped member, and make it crash while it opens its journal."""
         member = self._random_member()
         if member.process is not None:
             return False
@@ -190,7 +202,7 @@ class Faults:
 
     @kind("start")
     def start(self) -> bool:
-        """A process starts earlier than its supervisor would start it."""
+        """Start a stopped member earlier than its supervisor would."""
         member = self._random_member()
         if member.process is not None:
             return False
@@ -203,7 +215,7 @@ class Faults:
 
     @kind("pause", elections=True)
     def pause(self) -> bool:
-        """SIGSTOP, and later SIGCONT."""
+        """Pause a random member's process for a while, as SIGSTOP and SIGCONT do."""
         member = self._random_member()
         if member.process is None or member.paused:
             return False
@@ -216,25 +228,27 @@ class Faults:
 
     @kind("close one way", elections=True)
     def close_one_way(self) -> bool:
-        """Nothing passes in one direction."""
+        """Block the traffic in one direction between two random hosts for a while."""
         return self._close(*self._random_hosts(), at_once=self.world.chance(0.5))
 
     def _close(self, sender: int, to: int, *, at_once: bool) -> bool:
-        self._trace("nothing passes from host {} to {}", sender, to)
+        self._trace("traffic from host {} to host {} is blocked", sender, to)
         self.network.close(sender, to, at_once=at_once)
         self._after(FAULT_S, self.network.open, sender, to)
         return True
 
     @kind("close both ways", elections=True)
     def close_both_ways(self) -> bool:
-        """Two hosts do not reach each other: a partial partition, if both are members."""
+        """Block the traffic between two random hosts for a while. If both are members, this is a partial network
+        partition."""
         one, other = self._random_hosts()
         at_once = self.world.chance(0.5)
         return self._close(one, other, at_once=at_once) and self._close(other, one, at_once=at_once)
 
     @kind("partition", elections=True)
     def partition(self) -> bool:
-        """Some members, often the leader alone, are cut off from the others, and maybe clients with them."""
+        """Cut off some members, often only the leader, from the other members. Some clients may be cut off with
+        them."""
         draw = self.world.random
         slots = self.cluster.slots
         leader = self.cluster.leading()
@@ -243,7 +257,7 @@ class Faults:
         aside |= {client.host for client in self.cluster.clients if self.world.chance(0.4)}
         at_once = self.world.chance(0.6)
         self._end_partition(self._partitions)
-        self._trace("{} are cut off from the others", sorted(aside))
+        self._trace("hosts {} are cut off from the others", sorted(aside))
         for sender in self._hosts():
             for to in self._hosts():
                 if (sender in aside) != (to in aside):
@@ -252,24 +266,27 @@ class Faults:
         return True
 
     def _end_partition(self, partition: int) -> None:
-        """There is one partition at a time, or no majority would be left."""
+        """Heal the partition with this number if it is still the current one.
+
+        Only one partition is active at a time, because otherwise no majority would be left.
+        """
         if partition == self._partitions:
             self._partitions += 1
             self.network.open_all()
 
     @kind("long absence")
     def stay_away(self) -> bool:
-        """A member is cut off for so long that others may drop the log entries that it needs."""
+        """Cut off a member for so long that the other members may drop the log entries that it needs."""
         away = self._random_member().slot
         away_s = AWAY_S + self.world.random_delay(FAULT_S)
-        self._trace("S{} is cut off for long", away)
+        self._trace("S{} is cut off for a long time", away)
         for host in self._hosts():
             for sender, to in ((host, away), (away, host)) if host != away else ():
                 self.network.close(sender, to, at_once=True)
                 self.world.at(away_s, self.network.open, sender, to)
         return True
 
-    # ---- scenarios: each has a module that describes it
+    # ---- scripted scenarios, each described in its own module
 
     @kind("re-elected leader", elections=True)
     def reelect(self) -> bool:
@@ -317,7 +334,8 @@ class Faults:
 
     @kind("hold back", elections=True)
     def hold_back(self) -> bool:
-        """What is sent in one direction arrives later, all at once. The connection stays, unless it takes long."""
+        """Hold back the frames in one direction for a while, and then deliver them together. The connection breaks only
+        if the delay is long."""
         sender, to = self._random_hosts()
         self._trace("frames from host {} to {} are held back", sender, to)
         self.network.close(sender, to, at_once=False)
@@ -326,7 +344,7 @@ class Faults:
 
     @kind("slow link")
     def slow_link(self) -> bool:
-        """One direction gets new latency, jitter, loss and bandwidth; they may be good again."""
+        """Give a random link new latency, jitter, loss and bandwidth, which may be better or worse than before."""
         link, draw = self.network.links[self._random_hosts()], self.world.random
         link.delay_s = draw.choice((0.0003, 0.005, 0.05, 0.3))
         link.jitter_s = draw.choice((0.0005, 0.01, 0.2))
@@ -336,16 +354,16 @@ class Faults:
 
     @kind("break connection")
     def break_connection(self) -> bool:
-        """A connection breaks; frames in flight may arrive late."""
+        """Break a random connection. Its frames in flight may arrive late."""
         channel = self.world.random.choice(self.network.channels) if self.network.channels else None
         if channel is None or channel.outgoing is None:
             return False
-        self.network.break_connection(channel, "it breaks")
+        self.network.break_connection(channel, "injected fault")
         return True
 
     @kind("repeat frames", elections=True)
     def repeat(self) -> bool:
-        """From now on frames of connections that break may arrive twice, or no longer do."""
+        """Randomly turn on or off the duplicate delivery of frames from broken connections."""
         self.network.repeats = self.world.random.choice((0.0, 0.3))
         return True
 
@@ -353,13 +371,13 @@ class Faults:
 
     @kind("slow disk")
     def slow_disk(self) -> bool:
-        """Syncs take longer, or are fast again."""
+        """Give a random member's disk a new sync time, which may be slower or faster than before."""
         self._random_member().sync_s = self.world.random.choice((0.001, 0.001, 0.01, 0.1, 0.6))
         return True
 
     @kind("failed fsync")
     def fail_fsync(self) -> bool:
-        """The next fsync fails."""
+        """Make the next fsync of a random member fail."""
         member = self._random_member()
         if member.process is None:
             return False
@@ -369,7 +387,7 @@ class Faults:
 
     @kind("full disk")
     def fill_disk(self) -> bool:
-        """A disk has no free space for a while."""
+        """Make a random member's disk full for a while."""
         member = self._random_member()
         self._trace("{}'s disk is full", member.name)
         member.full = True
@@ -382,8 +400,10 @@ class Faults:
 
     @kind("corruption")
     def corrupt(self) -> bool:
-        """A machine loses its power, and a bit of what it had synced flips: its member must not start until the disk is
-        repaired (here: the bit flips back)."""
+        """Cut a member's power, and flip a bit in the synced part of its journal.
+
+        The member must refuse to start until the disk is repaired, which here means that the bit flips back.
+        """
         member = self._random_member()
         if member.process is None or member.flipped_bit is not None:
             return False
@@ -405,7 +425,7 @@ class Faults:
 
     @kind("short of space")
     def run_short(self) -> bool:
-        """For a while, the drives of one or two members are short of space, or full."""
+        """Make the drives of one or two members low on space, or full, for a while."""
         for slot in (self._random_member().slot, self._random_member().slot):
             self.cluster.short_of_space[slot] = self.world.chance(0.5)
             self._after(FAULT_S, self._free_space, slot)
@@ -418,7 +438,7 @@ class Faults:
 
     @kind("clock jump")
     def jump_clock(self) -> bool:
-        """A member's wall clock jumps."""
+        """Make a random member's wall clock jump forwards or backwards."""
         member = self._random_member()
         member.wall_offset_ms = self.world.random.choice((0, 50, -50, 3_000, -3_000, 3_600_000, -3_600_000))
         self._trace("{}'s wall clock is {} ms ahead", member.name, member.wall_offset_ms)
@@ -426,7 +446,7 @@ class Faults:
 
     @kind("paused client")
     def pause_client(self) -> bool:
-        """A client does nothing for a while."""
+        """Pause a random client for a while."""
         client = self.world.random.choice(self.cluster.clients)
         client.paused = True
         self._after(2 * FAULT_S, client.resume)

@@ -1,24 +1,26 @@
-"""Two leaders are asked at once: a deposed one, and a new one that does not know yet what is committed.
+"""Scenario: clients read from two leaders at the same time, a deposed leader and a new leader that does not yet know
+what is committed.
 
-L has acknowledged an entry to its clients; its followers do not know yet that it is committed. Now L is cut off with
-some of the clients. The followers elect one of them, which has the entry but cannot know at once that it is committed;
-the other clients read there. The first ones go on to read at L, which takes itself for the leader for a while.
+The leader L has acknowledged an entry to its clients, but its followers do not yet know that the entry is committed.
+Then L is cut off together with some of the clients. The followers elect a new leader, which has the entry but cannot
+know immediately that it is committed, and the other clients read from this new leader. The cut-off clients keep reading
+from L, which still believes for a while that it is the leader.
 """
 
 from chaos.sim.faults.scenario import Scenario
 
 DEPOSED_S = 1.0
-"""About how long both take themselves for the leader: the old one steps down soon after."""
+"""Roughly how long both members believe that they are the leader. The old leader steps down soon afterwards."""
 
 
 class StaleReads(Scenario):
-    """The scenario."""
+    """Makes clients read from a deposed leader and from its successor at the same time."""
 
     slots_min = 3
-    succeeded = "leaders deposed while they were asked"
+    succeeded = "leaders deposed while clients were reading from them"
 
     def begin(self) -> None:
-        """Only the leader knows of the last commit."""
+        """Pick the clients that stay with the leader, and wait until only the leader knows of the last commit."""
         self._near = self.world.random.sample(self.clients, len(self.clients) // 2)
         self.when(self._knows_alone, self._cut_off)
 
@@ -28,7 +30,7 @@ class StaleReads(Scenario):
         return leader is not None and len(others) == len(self.rest) and all(it.commit < leader.commit for it in others)
 
     def _cut_off(self) -> None:
-        """Each client reaches one side alone."""
+        """Partition the leader from its followers, so that each client reaches only one side."""
         self.partition([self.leader], self.rest)
         for client in self.clients:
             for slot in self.rest if client in self._near else [self.leader]:

@@ -1,1 +1,1 @@
-"""Simulates whether garbage collection frees what is due, in time and without needless work."""
+"""Simulations that check that garbage collection frees garbage in time, and without needless work."""

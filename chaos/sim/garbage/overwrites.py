@@ -1,8 +1,8 @@
-"""One disk takes 2,000 puts a second, and each put turns an earlier chunk into garbage.
+"""Simulates one disk that receives 2,000 puts per second, each of which turns an earlier chunk into garbage.
 
-A whole day has 173 million puts, which the state machine would need hours for. So a run either is shorter, with a
-shorter horizon, or has only the puts of some shards of the daemon's `Seen`. Shards are independent, so each of these
-shards gets exactly its load of the whole day, but the steward gets less.
+A full day has 173 million puts, which would take the state machine hours. So a run is either shorter, with a shorter
+`horizon_s`, or includes only the puts that fall into some shards of the daemon's `Seen` table. Shards are independent,
+so each of these shards gets exactly its load of a full day, but the steward gets less.
 """
 
 import trio
@@ -15,14 +15,16 @@ from chunkd.store.seen_revisions import SHARDS
 PUTS_PER_S = 2000
 
 LATE_PERIODS = 8
-"""Garbage and acknowledgements may outlast the horizon by this number of rounds. Lowering the references, sampling,
-marking, deleting and forgetting each wait for a round."""
+"""The number of garbage collection rounds by which garbage and acknowledgements may outlast `horizon_s`.
+
+Lowering the reference counts, sampling, marking, deleting and forgetting each wait for a round.
+"""
 
 _OBJECT_CHUNKS_MAX = 200
 
 
 def simulate(seed: int, *, seconds: float, horizon_s: float, shards: int = SHARDS) -> Outcome:
-    """Overwrite one object for `seconds`. The disk and the daemon's memory must hold only the recent puts."""
+    """Overwrite one object for `seconds`, and check that the disk and the daemon's memory hold only the recent puts."""
 
     async def overwrite(site: Site) -> None:
         world, (daemon,), per_s = site.world, site.daemons, PUTS_PER_S * shards / SHARDS
@@ -33,8 +35,10 @@ def simulate(seed: int, *, seconds: float, horizon_s: float, shards: int = SHARD
             heads = world.random.choices(range(shards), k=chunks)
             site.put("key", [head.to_bytes(2) + world.random.randbytes(30) for head in heads])
             for what, count in (("replicas", len(daemon.disk.replicas)), ("acknowledgements", daemon.seen.count())):
-                world.counts[f"most {what}"] = max(count, world.counts[f"most {what}"])
-                site.require(count <= recent, "pace", f"the daemon has {count} {what} for {recent} recent puts")
+                world.counts[f"peak number of {what}"] = max(count, world.counts[f"peak number of {what}"])
+                site.require(
+                    count <= recent, "pace", f"the daemon holds {count} {what}, but only {recent} puts are recent"
+                )
             await trio.sleep(chunks / per_s)
 
     return Site(seed, 1, horizon_s).play(overwrite)

@@ -1,7 +1,7 @@
-"""Scenarios on three disks, each for some rules of garbage collection.
+"""Scenarios on three disks, each of which checks a few rules of garbage collection.
 
-Garbage from the start is due after 30 seconds, and rounds are one second apart. The steward marks all garbage again
-every 60 seconds, so a scenario checks any other rule before that.
+Garbage that exists at the start is due for deletion after 30 seconds, and collection rounds are one second apart. The
+steward marks all garbage again every 60 seconds, so a scenario must check any other rule before then.
 """
 
 from collections.abc import Awaitable, Callable
@@ -27,23 +27,26 @@ type Scenario = Callable[[Site], Awaitable[None]]
 
 
 def simulate(seed: int, *, transcript: Transcript | None = None, scenario: Scenario | None = None) -> Outcome:
-    """Play one scenario. By default the seeds take all scenarios in turn."""
+    """Play one garbage collection scenario. By default, consecutive seeds cycle through all scenarios."""
     return Site(seed, 3, HORIZON_S, transcript).play(scenario or SCENARIOS[seed % len(SCENARIOS)])
 
 
 async def down_disk(site: Site) -> None:
-    """The garbage of a disk that is down is marked once, and deleted when the disk returns."""
+    """Check that the garbage on a disk that is down is marked only once, and is deleted when the disk returns."""
     make_garbage(site, 10)
     await trio.sleep_until(25)
     site.steward.disconnect(site.daemons[0].name, 45)
     await _expect_replicas(site, 44, [10, 0, 0])
     marked = site.world.counts["marked chunks"]
-    site.require(marked == 10, "needless work", f"10 chunks were marked {marked} times")
+    site.require(
+        marked == 10, "needless work", f"10 garbage chunks were marked {marked} times in total, instead of once each"
+    )
     await _expect_replicas(site, 52, [0, 0, 0])
 
 
 async def slow_disk(site: Site) -> None:
-    """A slow disk delays neither the other disks nor later garbage, and gets the garbage that its queue had to skip."""
+    """Check that a slow disk delays neither the other disks nor later garbage, and eventually deletes the garbage that
+    its full queue had to skip."""
     site.call_s[site.daemons[0]] = 15.0
     make_garbage(site, 3300)
     await trio.sleep_until(6)
@@ -54,24 +57,28 @@ async def slow_disk(site: Site) -> None:
 
 
 async def backlog(site: Site) -> None:
-    """With ten seconds of work, the disks hardly rest."""
+    """Check that the disks work through a backlog of ten seconds of deletions with hardly any pause."""
     site.call_s.update(dict.fromkeys(site.daemons, 1.0))
     make_garbage(site, 1000)
     await _expect_replicas(site, 48, [0, 0, 0])
 
 
 async def long_marking(site: Site) -> None:
-    """While marking waits for the disks, the horizon still rises."""
+    """Check that the garbage collection horizon keeps advancing while marking waits for slow disks."""
     site.call_s.update(dict.fromkeys(site.daemons, 15.0))
     make_garbage(site, 700)
     await trio.sleep_until(10)
     revision = site.state.revision()
     await trio.sleep_until(45)
-    site.require((await site.nodes.space.read()).horizon > revision, "pace", "the horizon stands still")
+    site.require(
+        (await site.nodes.space.read()).horizon > revision,
+        "pace",
+        "the garbage collection horizon has stopped advancing",
+    )
 
 
 async def backup(site: Site) -> None:
-    """Garbage that a backup holds is deleted when the backup ends."""
+    """Check that garbage which a running backup needs is kept, and is deleted when the backup finishes."""
     revision = site.commit(StartBackup("/backup", "host", full=True)).revision
     make_garbage(site, 10)
     await _expect_replicas(site, 40, [10, 10, 10])
@@ -80,7 +87,7 @@ async def backup(site: Site) -> None:
 
 
 async def restart(site: Site) -> None:
-    """A restarted daemon refuses deletions for one horizon, and is asked again after that."""
+    """Check that a restarted daemon refuses deletions for `HORIZON_S`, and that the steward retries them afterwards."""
     await trio.sleep_until(30)
     make_garbage(site, 10)
     await trio.sleep_until(55)
@@ -90,7 +97,7 @@ async def restart(site: Site) -> None:
 
 
 async def late_acknowledgement(site: Site) -> None:
-    """A holder that is added behind the cursor also deletes its replica."""
+    """Check that a replica is also deleted if it is registered after the collector has already passed its chunk."""
     (chunk_id,) = make_garbage(site, 1)
     await trio.sleep_until(25)
     site.steward.disconnect(site.daemons[0].name, 1000)
@@ -100,16 +107,20 @@ async def late_acknowledgement(site: Site) -> None:
 
 
 async def no_garbage(site: Site) -> None:
-    """Daemons forget old acknowledgements although they get nothing to delete."""
+    """Check that daemons drop old acknowledgements from memory even if there is no garbage to delete."""
     site.put("kept", [site.world.random.randbytes(32)])
     for _ in range(40):
         site.put("empty", [])
         await trio.sleep(1)
-    site.require(not any(one.seen.count() for one in site.daemons), "memory", "a daemon keeps an old acknowledgement")
+    site.require(
+        not any(one.seen.count() for one in site.daemons),
+        "memory",
+        "a daemon still keeps an old acknowledgement in memory",
+    )
 
 
 async def pause(site: Site) -> None:
-    """Daemons also forget while a restored cluster is paused, and delete nothing."""
+    """Check that while a restored cluster is paused, daemons delete nothing but still drop old acknowledgements."""
     site.state.rows.put(PAUSE_KEY, b"")
     await site.nodes.space.read(since=trio.current_time())
     make_garbage(site, 10)
@@ -118,7 +129,10 @@ async def pause(site: Site) -> None:
 
 
 async def reuse_in_queue(site: Site) -> None:
-    """Chunks are referenced again, and wait in a queue until the horizon has passed that moment too."""
+    """Check that garbage chunks survive if they are referenced again while they wait in a deletion queue.
+
+    The chunks stay in the queue until the garbage collection horizon has also passed the time of their reuse.
+    """
     site.call_s[site.daemons[0]] = 25.0
     ids = make_garbage(site, 300)
     await trio.sleep_until(38)
@@ -130,7 +144,11 @@ async def reuse_in_queue(site: Site) -> None:
 
 
 async def late_deletion(site: Site) -> None:
-    """An old deletion arrives after the daemon has forgotten the new put, and after an old put with an equal prefix."""
+    """Check that a delayed deletion does not remove a chunk that was stored again.
+
+    The deletion arrives after the daemon has forgotten the new put, and after an old put of a chunk with the same id
+    prefix.
+    """
     ids, daemon = make_garbage(site, 1), site.daemons[0]
     await _expect_replicas(site, 38, [0, 0, 0])
     horizon, disk_id = (await site.nodes.space.read()).horizon, daemon.disk.disk_id
@@ -144,15 +162,16 @@ async def late_deletion(site: Site) -> None:
 
 
 async def surplus(site: Site) -> None:
-    """Replicas that repair has dropped are deleted after one horizon, without a sweep."""
+    """Check that replicas which repair has dropped as surplus are deleted after `HORIZON_S`, without a sweep for
+    orphans."""
     site.scheme = Replicated(2)
     site.commit(SetScheme(BUCKET, site.scheme))
     site.put("kept", [chunk_id := site.world.random.randbytes(32)])
     await trio.sleep_until(15)
-    site.store(chunk_id, site.daemons)  # so the first sweep, after 30 seconds, cannot delete it
+    site.store(chunk_id, site.daemons)  # stored again, so that the first orphan sweep (at 30 s) cannot delete it
     await trio.sleep_until(140)
     replicas = sum(len(daemon.disk.replicas) for daemon in site.daemons)
-    site.require(replicas == 2, "pace", f"a chunk with two copies has {replicas} replicas")
+    site.require(replicas == 2, "pace", f"a chunk that needs two copies has {replicas} replicas")
 
 
 SCENARIOS: tuple[Scenario, ...] = (
@@ -190,6 +209,10 @@ def _expect_whole(site: Site, ids: list[bytes]) -> None:
     found = site.state.answer(GetHolders(site.scheme, tuple(ids)))
     assert isinstance(found, HoldersFound)
     for daemon in site.daemons:
-        site.require(daemon.disk.replicas.keys() >= {*ids}, "dangling reference", f"{daemon.name} has lost a replica")
+        site.require(
+            daemon.disk.replicas.keys() >= {*ids},
+            "dangling reference",
+            f"{daemon.name} has deleted a replica that is still referenced",
+        )
         is_holder = all(daemon.disk.disk_id in chunk.holders for chunk in found.chunks.values())
-        site.require(is_holder, "lost holder", f"a row has lost {daemon.name}")
+        site.require(is_holder, "lost holder", f"the metadata no longer lists {daemon.name} for a referenced chunk")

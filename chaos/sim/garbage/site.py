@@ -1,4 +1,5 @@
-"""Simulated daemons with the real steward and state machine, and a writer that takes no time."""
+"""A small cluster for garbage collection scenarios: simulated chunk daemons, the real steward and state machine, and a
+writer that takes no time."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import cast
@@ -37,8 +38,11 @@ class _CountingState(State):
 
 
 class Site:
-    """`call_s` is the time that each daemon needs for a call with deletions. By default that is one operation of a
-    spinning disk, as for chunks in a pack."""
+    """A small simulated cluster in which a garbage collection scenario runs.
+
+    `call_s` has the time that each daemon needs for a delete call. The default is one operation of a spinning disk, as
+    for chunks in a pack.
+    """
 
     def __init__(self, seed: int, disks: int, horizon_s: float, transcript: Transcript | None = None) -> None:
         self.world = world = World(seed, transcript or Transcript(), VirtualClock())
@@ -54,7 +58,7 @@ class Site:
         world.config = msgspec.structs.replace(world.config, chunkd=configured, timings=Timings(horizon_s=horizon_s))
 
     def play(self, scenario: Callable[["Site"], Awaitable[None]]) -> Outcome:
-        """Run a scenario beside the steward."""
+        """Run a scenario while the steward runs, and return the outcome."""
         call_s = self.call_s
 
         class Client(SimulatedClient):
@@ -77,7 +81,7 @@ class Site:
         return outcome_of(self.world, len(self.daemons), "disks")
 
     def commit[R](self, command: Command[R]) -> R:
-        """Apply a command at once. It must succeed."""
+        """Apply a command immediately, assert that it succeeds, and return its result."""
         known, key = cast(AnyCommand, command), self.world.random.randbytes(16)
         envelope = Envelope(version=LEVEL, space=DEFAULT_SPACE, key=key, not_after_ms=self.world.now_ms, command=known)
         result = self.state.apply(known, msgspec.msgpack.encode(envelope))
@@ -85,7 +89,7 @@ class Site:
         return cast(R, result)
 
     def store(self, chunk_id: bytes, daemons: Sequence[Daemon]) -> StoredChunk:
-        """Put a chunk on these daemons."""
+        """Store a chunk on these daemons, and return their acknowledgements."""
         seen = self.state.revision()
         for daemon in daemons:
             daemon.put(chunk_id, seen, daemon.disk.disk_id)
@@ -99,7 +103,8 @@ class Site:
         self.commit(PutObject(BUCKET, 1, key, len(ids), "", "", body, chunks=chunks))
 
     def require(self, holds: object, invariant: str, otherwise: str) -> None:
-        """End the run with a violation unless something holds."""
+        """Stop the run with a violation of `invariant` unless `holds` is true. `otherwise` is the message of the
+        violation."""
         if not holds:
             self.world.fail(invariant, otherwise)
 

@@ -1,1 +1,2 @@
-"""The simulator of lifecycle: stewards race writers, under wrong clocks, and nothing may go early or under lock."""
+"""The lifecycle simulator: stewards race against writers while clocks are wrong. No object may be expired early or
+while it is locked."""

@@ -1,8 +1,10 @@
-"""The invariants of change feeds, and targets that fail.
+"""The invariants of change feeds, and simulated notification targets that fail.
 
-* feed: after each command, the changes that it has recorded lead from the bucket's versions before to those after.
-* order: when a target gets a change, it has all earlier changes of that key, unless the cap has trimmed them.
-* delivery: a target finally has every change, or a gap that covers it. A target that blocks never has a gap.
+* feed: after each command, replaying the changes that it recorded turns the bucket's previous versions into its new
+  versions.
+* order: when a target receives a change, it has received all earlier changes of that key, unless the feed's size limit
+  has trimmed them.
+* delivery: a target eventually receives every change, or a gap that covers it. A blocking target never receives a gap.
 """
 
 from collections.abc import AsyncIterator, Iterator
@@ -29,7 +31,7 @@ type _Described = tuple[int, bool, bool, int, str]
 
 
 class FeedChecker:
-    """Watches each command, and keeps all changes that were ever recorded."""
+    """Checks the feed entries that each command records, and keeps all changes that were ever recorded."""
 
     def __init__(self, world: ClockedWorld, rows: Reader) -> None:
         self._world = world
@@ -38,14 +40,14 @@ class FeedChecker:
         self.changes: dict[str, list[Change]] = {}
 
     def floor(self, bucket: str) -> int:
-        """The revision up to which a feed is trimmed."""
+        """Return the revision up to which the bucket's change feed has been trimmed."""
         found = find_bucket(self._rows, bucket)
         feed = feed_of(self._rows, found.space, found.bucket_id) if isinstance(found, Bucket) else None
         return 0 if feed is None else feed.floor
 
     @contextmanager
     def watch(self, command: AnyCommand) -> Iterator[None]:
-        """The context in which a command is applied."""
+        """Wrap the application of a command, and check afterwards that the recorded changes match its effect."""
         yield
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
         if not isinstance(bucket, Bucket) or not bucket.feed:
@@ -59,15 +61,17 @@ class FeedChecker:
         for change in new:
             self._world.counts[f"change: {change.kind}"] += 1
             if change.kind.startswith("expire") != isinstance(command, Expire):
-                self._world.fail("feed", f"{command} has recorded {change}")
+                self._world.fail("feed", f"{command} recorded a change of the wrong kind: {change}")
         for key in sorted(before.versions.keys() | after.versions.keys() | {change.key for change in new}):
             old, now = before.versions.get(key, []), after.versions.get(key, [])
             if not _explains([change for change in new if change.key == key], old, now):
-                self._world.fail("feed", f"{command} has recorded {new}, and has turned {old} into {now}")
+                self._world.fail(
+                    "feed", f"{command} turned {old} into {now}, which does not match its recorded changes {new}"
+                )
 
 
 def _explains(changes: list[Change], before: list[Version], after: list[Version]) -> bool:
-    """Whether these changes of a key turn its versions `before` into those `after`."""
+    """Return whether replaying these changes of one key turns the versions `before` into the versions `after`."""
     versions = [_described(version) for version in before]
     for change in changes:
         named = change.version, change.null, change.is_marker, change.size, change.etag
@@ -89,7 +93,10 @@ def _described(version: Version) -> _Described:
 
 
 class Target:
-    """What one subscription has delivered. It rejects everything while it is down, and the keys in `rejected`."""
+    """A simulated target that records what one subscription has delivered.
+
+    It rejects all deliveries while it is down, and the changes of the key in `rejected`.
+    """
 
     def __init__(self, world: ClockedWorld, checker: FeedChecker, bucket: str, *, blocks: bool) -> None:
         self._world = world
@@ -102,7 +109,7 @@ class Target:
         self.rejected = ""
 
     async def receive(self, what: Change | Gap, sender: Process) -> None:
-        """Take a change or a gap. A failure may come before or after it has arrived."""
+        """Receive a change or a gap. A simulated failure may occur before or after the target has recorded it."""
         world = self._world
         await world.clock.sleep(world.delay())
         await sender.resumed()
@@ -121,7 +128,9 @@ class Target:
         self._world.counts["gaps"] += 1
         self._gaps.append(gap)
         if self._blocks:
-            self._world.fail("delivery", f"a target of {self._bucket} that blocks has got {gap}")
+            self._world.fail(
+                "delivery", f"a blocking target of bucket {self._bucket} received {gap}, but must never miss changes"
+            )
 
     def _note_change(self, change: Change) -> None:
         self._world.counts["repeated deliveries" if change.revision in self._got else "first deliveries"] += 1
@@ -130,11 +139,11 @@ class Target:
         for earlier in reversed(self._checker.changes[self._bucket]):
             if earlier.key == change.key and earlier.revision < change.revision:
                 if earlier.revision > floor and earlier.revision not in self._got:
-                    self._world.fail("order", f"{change} has arrived before {earlier}")
+                    self._world.fail("order", f"{change} arrived before the earlier change {earlier}")
                 return
 
     def missing(self) -> Change | None:
-        """A change that has neither arrived nor is in a gap that has."""
+        """Return a change that was neither delivered nor covered by a delivered gap, or None."""
         for change in self._checker.changes.get(self._bucket, ()):
             if change.revision not in self._got and not any(
                 gap.from_ms <= change.time_ms <= gap.to_ms for gap in self._gaps
@@ -144,7 +153,8 @@ class Target:
 
 
 class Delivery:
-    """The handler of a subscription in one steward: `api.core.feed.follower.Handler`."""
+    """Passes the changes of one subscription from a steward to its simulated target. It implements
+    `api.core.feed.follower.Handler`."""
 
     parallel = 4
 
@@ -166,5 +176,6 @@ class Delivery:
 async def open_delivery(
     targets: dict[tuple[str, str], Target], sender: Process, feed: Feed, subscription: Subscription
 ) -> AsyncIterator[Delivery]:
-    """The handler for the target of a subscription. `targets` are by bucket and name."""
+    """Yield a handler that delivers to the subscription's target. `targets` is keyed by bucket and subscription
+    name."""
     yield Delivery(targets[feed.bucket, subscription.name], sender)

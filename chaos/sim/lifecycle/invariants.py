@@ -1,8 +1,8 @@
-"""The invariants of lifecycle. They have their own reading of the rules, and know the true time.
+"""The invariants of lifecycle rules. They interpret the rules independently of the product, and use the true time.
 
-* Whatever an `Expire` command removes or hides is due by the rules that the bucket has at that moment, by the versions
-  that its key has at that moment, and by the true times of their creation, or their given dates.
-* When all faults have ended, everything that is due goes, unless it is locked (`chaos.sim.lifecycle.locks`).
+* Whatever an `Expire` command removes or hides must be due. That is judged by the bucket's rules and the key's versions
+  at that moment, and by the true creation times of the versions, or their original dates if they were imported.
+* After all faults have stopped, everything that is due is removed, unless it is locked (`chaos.sim.lifecycle.locks`).
 """
 
 from collections.abc import Callable, Iterator
@@ -27,7 +27,7 @@ class Contents:
 
     def __init__(self, rows: Reader, name: str) -> None:
         bucket = find_bucket(rows, name)
-        assert isinstance(bucket, Bucket), "the workload deletes no bucket"
+        assert isinstance(bucket, Bucket), "the bucket must exist, because the workload never deletes buckets"
         self.versioning = bucket.versioning
         rules, versions, uploads = (
             bucket_key(bucket.space, bucket.bucket_id, kind)
@@ -44,7 +44,10 @@ class Contents:
 
 
 class Judge:
-    """Decides what is due at `now_ms`. `made_ms` returns the time of the creation of a version or upload."""
+    """An independent implementation of the lifecycle rules, which decides what is due to expire at `now_ms`.
+
+    `made_ms` returns the creation time of a version or an upload.
+    """
 
     def __init__(self, rules: list[Rule], now_ms: int, made_ms: Callable[[Version | Upload], int]) -> None:
         self._rules = rules
@@ -52,7 +55,7 @@ class Judge:
         self._made_ms = made_ms
 
     def is_due(self, key: str, versions: list[Version], index: int) -> bool:
-        """Whether a rule ends this one of the versions of a key."""
+        """Return whether a rule expires the version at `index` in the versions of a key."""
         version = versions[index]
         for rule in self._rules:
             expiration, old = rule.expiration or Expiration(), rule.noncurrent_version_expiration
@@ -77,7 +80,7 @@ class Judge:
         return False
 
     def is_upload_due(self, upload: Upload) -> bool:
-        """Whether a rule aborts an upload."""
+        """Return whether a rule requires the multipart upload to be aborted."""
         return any(
             upload.key.startswith(rule.scope.prefix or "") and self._is_older(upload, abort.days_after_initiation)
             for rule in self._rules
@@ -85,7 +88,7 @@ class Judge:
         )
 
     def is_locked(self, version: Version) -> bool:
-        """Whether object lock protects a version."""
+        """Return whether a legal hold or a retention period protects the version."""
         lock = version.lock
         return lock is not None and bool(lock.hold or (lock.retention and lock.retention.until_ms > self._now_ms))
 
@@ -95,7 +98,10 @@ class Judge:
 
 
 def _dated(successor: Version, version: Version) -> list[Version]:
-    """The versions whose ages decide about a noncurrent version. Given dates count only for an imported version."""
+    """Return the versions whose ages decide when a noncurrent version expires.
+
+    Original dates from an import count only if the noncurrent version was itself imported.
+    """
     if version.arrived_ms:
         return [successor, version]
     return [msgspec.structs.replace(successor, created_ms=successor.written_ms, arrived_ms=0)]
@@ -112,17 +118,17 @@ def _applies(rule: Rule, key: str, version: Version) -> bool:
 
 
 class LifecycleChecker:
-    """Watches each command. `revision` returns the newest revision."""
+    """Checks that each `Expire` command removes only what is due. `revision` returns the newest revision."""
 
     def __init__(self, world: ClockedWorld, rows: Reader, revision: Callable[[], int]) -> None:
         self._world = world
         self._rows = rows
         self._revision = revision
-        self._true_ms = [0]  # by revision
+        self._true_ms = [0]  # the true time at which each revision was created
 
     @contextmanager
     def watch(self, command: AnyCommand) -> Iterator[None]:
-        """The context in which a command is applied."""
+        """Wrap the application of a command, and check afterwards that it expired only what was due."""
         before = Contents(self._rows, command.bucket) if isinstance(command, Expire) and command.expiries else None
         yield
         self._true_ms += [self._world.true_ms] * (self._revision() + 1 - len(self._true_ms))
@@ -141,11 +147,13 @@ class LifecycleChecker:
                 is_object = not isinstance(versions[0].body, DeleteMarker)
                 self._count("objects", is_object and judge.is_due(key, versions, 0), versions)
             for index, version in enumerate(versions):
-                if version in left or (is_hidden and version.null and left[0].null):  # a null marker replaces it
+                # A delete marker with the null version id replaces the null version.
+                if version in left or (is_hidden and version.null and left[0].null):
                     continue
                 if index > 0:
                     is_due = judge.is_due(key, versions, index)
-                    if is_hidden and not is_due:  # the command's own marker has made one more version noncurrent
+                    # The delete marker that this command added made one more version noncurrent.
+                    if is_hidden and not is_due:
                         newer = [one for one in left if one.revision > version.revision]
                         is_due = judge.is_due(key, [*newer, version], len(newer))
                     self._count("old versions", is_due, (index, versions))
@@ -157,7 +165,10 @@ class LifecycleChecker:
     def _count(self, what: str, is_due: bool, details: object) -> None:
         self._world.counts[f"expired {what}"] += 1
         if not is_due:
-            self._world.fail("never early", f"one of the {what} went at {self._world.true_ms}: {details}")
+            self._world.fail(
+                "never early",
+                f"one of the {what} was expired at {self._world.true_ms} ms although it was not due: {details}",
+            )
 
     def _truly_made_ms(self, one: Version | Upload) -> int:
         if isinstance(one, Version) and one.arrived_ms:
@@ -165,7 +176,10 @@ class LifecycleChecker:
         return self._true_ms[one.revision if isinstance(one, Version) else int.from_bytes(one.upload_id[:8])]
 
     def overdue(self, bucket: str) -> str | None:
-        """Something that is due by its stored date, which a wrong clock may have put into the future; or None."""
+        """Describe a version or an upload that should have been expired by now, or return None.
+
+        The check uses the stored creation dates, which a wrong clock may have put into the future.
+        """
         contents = Contents(self._rows, bucket)
         judge = Judge(contents.rules, self._world.true_ms - 2 * DAY_MS, lambda one: one.created_ms)
         for key, versions in contents.versions.items():

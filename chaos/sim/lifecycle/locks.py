@@ -1,9 +1,9 @@
-"""The invariants of object lock, checked after every command on a bucket that has it. They know the true time.
+"""The invariants of object lock, checked with the true time after every command on a bucket with object lock.
 
-* No version is removed under a legal hold, or before the true end of its retention. Only a bypass of the mode
-  GOVERNANCE is an exception.
-* Under the same conditions, a retention is only ever extended. A hold changes only by the command for it.
-* A new version has the lock that was asked for, or else the bucket's default, and never the lock of its source.
+* No version is removed under a legal hold, or before the true end of its retention. The only exception is a bypass of
+  GOVERNANCE mode.
+* With the same exception, a retention period is only ever extended. Only `SetLegalHold` changes a legal hold.
+* A new version has the requested lock, or else the bucket's default lock, and never the lock of its source.
 * Versioning stays enabled.
 """
 
@@ -25,7 +25,7 @@ from metaraft.rows.schema import Reader
 
 
 class LockChecker:
-    """Watches each command."""
+    """Checks the invariants of object lock after each command."""
 
     def __init__(self, world: ClockedWorld, rows: Reader) -> None:
         self._world = world
@@ -34,7 +34,7 @@ class LockChecker:
 
     @contextmanager
     def watch(self, command: AnyCommand) -> Iterator[None]:
-        """The context in which a command is applied."""
+        """Wrap the application of a command, and check afterwards that it has respected all object locks."""
         yield
         bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
         if not isinstance(bucket, Bucket) or bucket.lock is None:
@@ -42,7 +42,7 @@ class LockChecker:
         after = Contents(self._rows, bucket.name)
         before, self._last[bucket.name] = self._last.get(bucket.name, after), after
         if bucket.versioning != "enabled":
-            self._world.fail("lock", f"{command} has suspended versioning")
+            self._world.fail("lock", f"{command} suspended versioning on a bucket with object lock")
         for key in sorted(before.versions.keys() | after.versions.keys()):
             left = {version.revision: version for version in after.versions.get(key, ())}
             for old in before.versions.get(key, ()):
@@ -68,7 +68,9 @@ class LockChecker:
                 is_kept &= lock.retention is not None and lock.retention.mode == retention.mode
                 is_kept &= lock.retention is not None and lock.retention.until_ms >= retention.until_ms
         if not is_kept:
-            self._world.fail("lock", f"{command} made {new} of {old} at {self._world.true_ms}")
+            self._world.fail(
+                "lock", f"{command} violated an object lock at {self._world.true_ms} ms: it turned {old} into {new}"
+            )
 
     def _check_new(self, command: AnyCommand, new: Version, before: Contents, default: DefaultRetention | None) -> None:
         asked: Lock | None = getattr(command, "lock", None)
@@ -84,7 +86,10 @@ class LockChecker:
             is_right = retention is not None and retention.mode == default.mode and retention.until_ms >= least_ms
             is_right &= lock.hold == asked.hold
         if not is_right:
-            self._world.fail("lock", f"{command} made {new} under the default {default}")
+            self._world.fail(
+                "lock",
+                f"{command} created a version with the wrong lock: {new}; the bucket's default retention is {default}",
+            )
 
 
 def _bypasses(command: AnyCommand, version: Version) -> bool:

@@ -1,4 +1,5 @@
-"""The metadata of the lifecycle simulator, with the product's clocks over a wall clock that faults set wrong."""
+"""The metadata of the lifecycle simulator. It runs the product's clocks on top of a wall clock that faults set to a
+wrong time."""
 
 import math
 from collections.abc import Callable
@@ -23,7 +24,7 @@ _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result
 
 
 class ClockedWorld(World):
-    """A world whose leader has a wall clock that is `ahead_ms` ahead of the true time."""
+    """A simulation in which the leader's wall clock is `ahead_ms` ahead of the true time."""
 
     def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock) -> None:
         super().__init__(seed, transcript, clock)
@@ -33,7 +34,8 @@ class ClockedWorld(World):
 
     @property
     def true_ms(self) -> int:
-        """The true time, which only the invariants know."""
+        """The true time in milliseconds since the Unix epoch. Only the simulator uses it; the product sees the leader's
+        clock."""
         return EPOCH_MS + math.ceil(self.clock.current_time() * 1000)
 
     @property
@@ -43,17 +45,19 @@ class ClockedWorld(World):
 
     @property
     def now_ms(self) -> int:
-        """State time."""
+        """The time of the metadata state machine, as the leader would stamp it on a command now."""
         return self.leader.stamp(trio.current_time(), self.wall_ms)
 
     def restart_members(self) -> None:
-        """All members start again, so the leader knows only its log and its wall clock."""
+        """Simulate a restart of all members, after which the leader derives the time only from its log and its wall
+        clock."""
         floor_ms, self.leader = self.now_ms, StateClock()
         self.leader.lead(floor_ms, trio.current_time(), self.wall_ms)
 
 
 class ClockedState(State):
-    """The metadata. Each command is applied within the contexts that the `watchers` return for it."""
+    """The simulated metadata with the leader's clock. Each of the `watchers` wraps the application of every command in
+    a context manager."""
 
     def __init__(self, world: ClockedWorld) -> None:
         super().__init__(world, lambda _keys, _command: None)

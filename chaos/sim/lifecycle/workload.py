@@ -1,4 +1,5 @@
-"""Clients that race lifecycle on a few keys: they write, import, tag, lock and delete versions, and change rules."""
+"""Simulated clients that race against lifecycle expiration on a few keys. They write, import, tag, lock and delete
+versions, and change the rules."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -24,14 +25,15 @@ from metaraft.protocol.queries.objects import ListVersions
 
 BUCKETS = ("plain", "versioned", "locked")
 KEYS = ("a/1", "a/b/1", "c/1") * 3 + ("a/2", "a/b/2", "c/2", "a/3", "a/b/3", "c/3")
-"""Some keys change often and collect versions, and others rest for long enough to expire."""
+"""The keys from which clients pick. Repeated keys change often and accumulate versions; the others stay unchanged long
+enough to expire."""
 
 PAUSE_S = 0.1
 """Mean time between two operations of a client."""
 
 
 class Workload:
-    """The clients of one process."""
+    """The simulated clients of one process in the lifecycle simulation."""
 
     def __init__(self, world: ClockedWorld, meta: MetaCalls) -> None:
         self._world = world
@@ -62,7 +64,7 @@ class Workload:
         await self._meta.commit(SetVersioning("versioned", "enabled"))
 
     async def run_client(self) -> None:
-        """Do one operation after the other, while the world has some left."""
+        """Run one random operation after another, until the simulation has no operations left."""
         random = self._random
         while self._world.take_operation():
             await trio.sleep(2 * PAUSE_S * random.random())
@@ -76,7 +78,7 @@ class Workload:
         )
 
     async def _import(self, bucket: str, key: str) -> None:
-        """Write a version or a marker with an old date, and with one of a few ids."""
+        """Import a version or a delete marker with an old date and one of a few version ids."""
         date_ms = (self._world.true_ms // DAY_MS - self._random.randrange(4)) * DAY_MS
         original = Original(self._random.choice((NULL, "a" * 16, "b" * 32, "of-another-store")), date_ms)
         if self._world.chance(0.2):
@@ -125,7 +127,11 @@ class Workload:
             await self._meta.commit(CompleteUpload(bucket, key, upload.upload_id, 1, (1,), ""))
 
     async def _set_default(self, _bucket: str, _key: str) -> None:
-        """A default has real days, so its versions outlast the run. It is therefore seldom set."""
+        """Set or clear the default retention of the bucket with object lock.
+
+        A default retention is measured in real days, so its versions stay locked for the rest of the run. It is
+        therefore set only rarely.
+        """
         default = DefaultRetention(self._mode(), 1) if self._world.chance(0.15) else None
         await self._meta.commit(SetBucketLock("locked", BucketLock(default)))
 

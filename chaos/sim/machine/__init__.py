@@ -1,4 +1,5 @@
-"""Threads, clocks, random bytes, links and drives that a seed decides. This package knows no role of the product.
+"""Simulated threads, clocks, randomness, network links and drives, all determined by a seed.
 
-The function `install` of each module replaces a part of the standard library, for the rest of the real process.
+This package does not depend on any role of the product. The `install` function of each module replaces a part of the
+standard library for the rest of the real process.
 """

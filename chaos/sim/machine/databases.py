@@ -1,9 +1,10 @@
-"""The real LMDB on simulated drives. LMDB writes in C, so this module accounts for its writes.
+"""Runs the real LMDB on simulated drives. LMDB writes from C code, which bypasses the simulator, so this module
+accounts for its writes.
 
-* A commit syncs its pages, and then writes one of the two pages of the header. That write is durable only after the
-  next sync. So a power cut may take back the last commit.
+* A commit syncs its pages, and then writes one of the two header pages. That write is durable only after the next sync,
+  so a power cut may undo the last commit.
 * A real process may open a database only once, so simulated processes share a handle.
-* Only the thread that began a write transaction may abort it, also after a kill.
+* Only the thread that began a write transaction may abort it, even after its process was killed.
 """
 
 import errno
@@ -32,18 +33,18 @@ class _Handle:
     users: int = 0
 
 
-_handles: dict[int, _Handle] = {}  # by inode
+_handles: dict[int, _Handle] = {}  # open databases by inode number
 
 
 class Environment:
-    """As `lmdb.Environment`."""
+    """A replacement for `lmdb.Environment` that reports its writes and syncs to the simulated drive."""
 
     def __init__(self, path: str, **options: Any) -> None:
         file = os.path.realpath(os.path.join(path, "data.mdb") if options.get("subdir", True) else path)
         handle = _handles.get(posix.stat(file).st_ino) if os.path.exists(file) else None
         if handle is None or not handle.users:
             handle = _handles[posix.stat(file).st_ino] = _Handle(_open(path, **options))
-        elif not options.get("readonly"):  # the users are readers that have outlived the last writer
+        elif not options.get("readonly"):  # the handle is only used by readers that have outlived the last writer
             handle.real.close()
             handle.real = _open(path, **options)
         assert options.get("sync", True), "commits without any sync are not simulated"
@@ -91,7 +92,7 @@ class Environment:
 
 
 class _Writing:
-    """A write transaction."""
+    """An LMDB write transaction whose commit goes through the simulated drive."""
 
     def __init__(self, database: Environment, real: Any) -> None:
         self._database, self._real = database, real
@@ -105,7 +106,10 @@ class _Writing:
         return self
 
     def __exit__(self, kind: object, *_: object) -> None:
-        """Such a transaction is often empty, and then does not reach the drive. So it gets no faults."""
+        """Commit the transaction without injecting faults, or abort it after an exception.
+
+        A transaction in a `with` block is often empty, and then does not reach the drive.
+        """
         (self._store if kind is None else self.abort)()
 
     def abort(self) -> None:
@@ -135,7 +139,8 @@ class _Writing:
             if os.pread(inode.fd, PAGE_BYTES, start) != before:
                 inode.make_durable()
                 inode.drive.changed[inode] = None
-                before = inode.failed.pop(start // PAGE_BYTES, before)  # noqa: PLW2901 - what the drive has
+                # Use the bytes that are really on the drive.
+                before = inode.failed.pop(start // PAGE_BYTES, before)  # noqa: PLW2901
                 if not self._database.syncs_header:
                     inode.dirty[start // PAGE_BYTES] = before
                 inode.touch()

@@ -1,18 +1,20 @@
-"""A drive: a real folder in memory, and what a power cut would take back.
+"""A simulated drive: a real directory in a memory file system, plus a record of what a power cut would undo.
 
 The guarantees are the same as in `chaos.crash.file_model`:
-* Bytes and size of a file are durable after its sync. Until then each sector may keep its previous bytes.
-* A name is durable after the sync of its folder. Until then each change of a name may be lost, unless a change that is
-  kept builds on it. A rename is atomic.
-* After a failed sync the bytes stay readable while they are cached, but no later sync makes them durable, unless their
-  page is written again. Linux behaves so ('Can Applications Recover from fsync Failures?', ATC 2020).
+* The bytes and the size of a file are durable after the file is synced. Until then, each sector may keep its previous
+  bytes.
+* A name is durable after its directory is synced. Until then, each change of a name may be lost, unless a change that
+  is kept depends on it. A rename is atomic.
+* After a failed sync, the bytes stay readable while they are cached, but no later sync makes them durable unless their
+  page is written again. Linux behaves this way ('Can Applications Recover from fsync Failures?', ATC 2020).
 
-A power cut changes the files in place, so they keep their inodes. A removed file moves to an attic for that reason.
+A power cut changes the files in place, so they keep their inodes. For that reason, a removed file is moved to a
+separate directory, the attic.
 """
 
 import errno
 import itertools
-import posix  # the calls of `os`, which `chaos.sim.machine.files` replaces
+import posix  # the real calls behind `os`, whose functions `chaos.sim.machine.files` replaces
 import stat
 import sys
 from collections import Counter
@@ -28,13 +30,16 @@ from chaos.sim.machine.scheduler import WORLD, Host, Thread, ignore, wall_time
 
 TOTAL_BYTES = 100 << 30
 
-_calls = Counter[int]()  # by the functions on the stack
+_calls = Counter[int]()  # number of drive calls by hash of the call stack
 
 
 @dataclass(eq=False)
 class Inode:
-    """A file or a folder, with a descriptor of the simulator. `dirty` has the durable bytes of the changed pages, and
-    `failed` has the same for the pages whose sync has failed."""
+    """A file or a directory on a simulated drive, with the simulator's own descriptor for it.
+
+    `dirty` has the last durable content of each changed page. `failed` has the same for each page whose sync has
+    failed.
+    """
 
     drive: "Drive"
     fd: int
@@ -48,7 +53,7 @@ class Inode:
         return posix.fstat(self.fd).st_size
 
     def before_change(self, start: int, end: int) -> None:
-        """Remember the durable bytes of a range."""
+        """Save the durable content of a byte range before it is overwritten, so that a power cut can restore it."""
         self.drive.changed[self] = None
         for page in range(start // PAGE_BYTES, -(-end // PAGE_BYTES)):
             if page in self.failed:
@@ -58,11 +63,11 @@ class Inode:
                 self.dirty[page] = b"" if is_new else posix.pread(self.fd, PAGE_BYTES, page * PAGE_BYTES)
 
     def touch(self) -> None:
-        with suppress(OSError):  # a symbolic link
+        with suppress(OSError):  # fails for a symbolic link
             posix.utime(self.fd, (wall_time(), wall_time()))
 
     def drop_cache(self) -> None:
-        """Let the pages whose sync has failed show what the drive has."""
+        """Simulate dropping the page cache: pages whose sync has failed revert to their durable content."""
         modified = posix.fstat(self.fd)
         for page, before in self.failed.items():
             start = page * PAGE_BYTES
@@ -90,14 +95,18 @@ class Inode:
 
 
 class Name(NamedTuple):
-    """An entry of a folder."""
+    """A directory entry: the directory, and the name in it."""
 
     folder: Inode
     text: str
 
 
 class _Move(NamedTuple):
-    """A change of a name. A creation is a move from the attic, and a removal is a move to the attic."""
+    """A change of a directory entry that is not durable yet.
+
+    Creating a file is modelled as a move from the attic (the directory of removed files), and removing it as a move to
+    the attic.
+    """
 
     inode: Inode
     source: Name
@@ -106,8 +115,11 @@ class _Move(NamedTuple):
 
 
 class Drive:
-    """`sync_s` is the usual time of a sync. The next `failing_syncs` syncs of changed files fail. The `watchers` are
-    woken just before some changes and syncs, and most often before those that the program seldom makes."""
+    """A simulated drive that tracks unsynced changes, and can fill up, freeze, fail syncs and lose power.
+
+    `sync_s` is the mean time of a sync. The next `failing_syncs` syncs of changed files fail. The threads in `watchers`
+    are woken just before some changes and syncs, preferably those that the product rarely makes.
+    """
 
     def __init__(self, folder: Path, attic: Path, host: Host, sync_s: float) -> None:
         self.folder, self.host, self.sync_s = folder, host, sync_s
@@ -126,7 +138,7 @@ class Drive:
         self._shelf, self._attic = attic, self.inode(str(attic))
 
     def inode(self, path: str) -> Inode:
-        """Raises OSError."""
+        """Return the Inode for a path, without following a symbolic link. Raises OSError if the path does not exist."""
         found = posix.lstat(path)
         if found.st_ino not in self._inodes:
             flags = {stat.S_IFREG: posix.O_RDWR, stat.S_IFDIR: posix.O_RDONLY}.get(
@@ -135,10 +147,11 @@ class Drive:
             self._inodes[found.st_ino] = Inode(self, posix.open(path, flags | posix.O_NOFOLLOW), found.st_size)
         return self._inodes[found.st_ino]
 
-    # ---- calls of processes
+    # ---- calls from simulated processes
 
     def begin_call(self) -> None:
-        """Wait while the drive is frozen. Other threads, and faults, may come first."""
+        """Begin a call to the drive: sometimes let other threads or faults run first, and wait while the drive is
+        frozen."""
         frame, place = sys._getframe(), 0
         for _ in range(10):
             frame = frame.f_back or frame
@@ -152,7 +165,7 @@ class Drive:
             WORLD.wait(self.frozen_until)
 
     def take_space(self, size: int) -> None:
-        """Raises OSError."""
+        """Deduct `size` bytes from the free space. Raises OSError (ENOSPC) if there is not enough."""
         if size > self.free_bytes:
             raise self.error(errno.ENOSPC)
         self.free_bytes -= size
@@ -166,15 +179,16 @@ class Drive:
         WORLD.sleep(WORLD.random.expovariate(1 / self.sync_s))
 
     def maybe_fail_sync(self, inode: Inode) -> None:
-        """Raises OSError."""
+        """Fail the sync of a file with OSError (EIO) if a sync failure is scheduled."""
         if self.failing_syncs:
             self.failing_syncs -= 1
             inode.failed, inode.dirty = inode.failed | inode.dirty, {}
             raise self.error(errno.EIO)
 
     def sync(self, inode: Inode | None) -> None:
-        """Sync a file, a folder, or all of the drive. Raises OSError."""
-        is_early = WORLD.random.random() < 0.3  # then the sync misses what other threads write meanwhile
+        """Sync a file or a directory, or the entire drive if `inode` is None. Raises OSError if a sync failure is
+        scheduled."""
+        is_early = WORLD.random.random() < 0.3  # an early sync misses what other threads write while it runs
         (self.begin_call if is_early else self.wait_for_sync)()
         if inode is not None and inode.dirty:
             self.maybe_fail_sync(inode)
@@ -210,7 +224,8 @@ class Drive:
     # ---- power
 
     def cut_power(self) -> None:
-        """Take back all, some or none of the changes that are not durable. No process may have a file open."""
+        """Simulate a power cut: undo all, some or none of the changes that are not durable. No process may have a file
+        open."""
         share = WORLD.random.choice((0, 0, 0.5, 0.9))
 
         def is_kept(_: object = None) -> bool:
@@ -231,17 +246,22 @@ class Drive:
             move.target.folder.touch()
 
     def erase(self) -> None:
-        """Put an empty drive in the place of this one. Open files stay usable."""
+        """Replace the contents of the drive with an empty directory. Open files stay usable."""
         posix.mkdir(empty := self._shelf / self._in_attic().text)
         self.exchange(empty)
 
     def copy(self) -> Path:
-        """Copy what the drive shows at this moment, for `exchange`."""
+        """Copy the current contents of the drive, and return the path of the copy, which can be passed to
+        `exchange`."""
         _copy_tree(self.folder, copy := self._shelf / self._in_attic().text)
         return copy
 
     def exchange(self, other: Path) -> Path:
-        """Put another content in the place of this drive's, and return where that is kept. Open files stay usable."""
+        """Replace the contents of the drive with the directory `other`, and return where the previous contents are
+        kept.
+
+        Open files stay usable.
+        """
         posix.rename(self.folder, former := self._shelf / self._in_attic().text)
         posix.rename(other, self.folder)
         self.inode(str(self.folder)).touch()
@@ -249,7 +269,7 @@ class Drive:
         return former
 
     def _keep(self, is_chosen: Callable[[_Move], bool]) -> None:
-        """Make some moves durable, and the earlier moves that they build on."""
+        """Make the selected directory changes durable, together with the earlier changes that they depend on."""
         needed: set[Inode | Name] = set()
         removed: set[Inode] = set()
         left = []
@@ -278,7 +298,7 @@ class Drive:
 
 
 def _copy_tree(source: Path, target: Path) -> None:
-    """As `cp -a`, past the simulated calls. Sockets are left out."""
+    """Copy a tree as `cp -a` does, bypassing the simulated file calls. Sockets are skipped."""
     found = posix.lstat(source)
     if stat.S_ISLNK(found.st_mode):
         posix.symlink(posix.readlink(source), target)

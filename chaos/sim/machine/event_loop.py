@@ -1,4 +1,4 @@
-"""Lets each process have its own `trio.run`, with simulated sockets and signals."""
+"""Lets each simulated process run its own `trio.run`, with simulated sockets and signals."""
 
 import errno
 import math
@@ -16,14 +16,16 @@ from chaos.sim.machine.network import NETWORK, End, os_error
 from chaos.sim.machine.scheduler import WORLD, numbered, replace
 
 PASS_S = 5e-6
-"""The virtual time of one pass through an event loop. So the clock also advances while a loop never waits."""
+"""The virtual time that one iteration of an event loop takes. It makes the clock advance even while a loop never
+waits."""
 
 YIELD_SHARE = 0.1
-"""How often a loop that has more work lets other threads run first (a switch costs as much as a pass)."""
+"""The probability that a busy event loop lets other threads run first. A thread switch costs as much as a loop
+iteration."""
 
 
 class Poller:
-    """Takes the place of trio's use of epoll."""
+    """Replaces trio's epoll-based I/O manager with one that polls simulated sockets."""
 
     def __init__(self) -> None:
         self._readers: dict[End, Task] = {}
@@ -62,7 +64,7 @@ class Poller:
                 reschedule(task, Error(trio.ClosedResourceError("another task closed this socket")))
 
     def close(self) -> None:
-        """The poller holds nothing."""
+        """Do nothing, because the poller holds no resources."""
 
     def _wait(self, end: End, tasks: dict[End, Task]) -> Awaitable[None]:
         def abort(_: object) -> Abort:
@@ -70,7 +72,7 @@ class Poller:
             return Abort.SUCCEEDED
 
         if end in tasks:
-            raise trio.BusyResourceError("another task waits for this socket")
+            raise trio.BusyResourceError("another task is already waiting for this socket")
         tasks[end], end.on_change = current_task(), self._note
         self._note(end)
         return wait_task_rescheduled(abort)  # noqa: ASYNC105 - the caller awaits it
@@ -90,7 +92,7 @@ def _end_of(file: Any) -> End:
 
 @contextmanager
 def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[int]]:
-    """As in trio, a signal that nobody has taken goes to the previous handler."""
+    """Simulate `trio.open_signal_receiver`. As in trio, a signal that was not consumed goes to the previous handler."""
     sender, receiver = trio.open_memory_channel[int](math.inf)
     process, token = WORLD.process, trio.lowlevel.current_trio_token()
     before, is_open = dict(process.handlers), True
@@ -98,7 +100,7 @@ def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[i
     def deliver(number: int) -> None:
         if is_open:
             sender.send_nowait(number)
-        elif number != signal.SIGURG:  # by default it is ignored
+        elif number != signal.SIGURG:  # SIGURG is ignored by default
             WORLD.send_signal(process, number)
 
     process.handlers |= dict.fromkeys(numbers, lambda number: token.run_sync_soon(deliver, number))
@@ -115,7 +117,8 @@ def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[i
 
 def install() -> None:
     replace(_run, TheIOManager=Poller, _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=WORLD.random)
-    # Otherwise addresses in memory decide the order in which tasks are cancelled, and equal deadlines expire.
+    # Without these hashes, memory addresses would decide the order in which tasks are cancelled and equal deadlines
+    # expire.
     replace(_run.Task, __hash__=lambda task: task._counter)
     replace(_run.CancelStatus, __hash__=numbered)
     replace(_run.CancelScope, __hash__=numbered)

@@ -1,4 +1,4 @@
-"""Sends the calls of `os` and `open` through the simulated drives, whichever module makes them.
+"""Routes the file calls of `os` and `open` through the simulated drives, whichever module makes them.
 
 Reads go to the real files. `/proc` describes the simulated host, and `/sys` has no readable file.
 """
@@ -23,12 +23,12 @@ from chaos.sim.machine.network import NETWORK, os_error
 from chaos.sim.machine.scheduler import WORLD, Process, replace, wall_time
 
 USER = 1000
-"""The owner of all files and processes."""
+"""The user id that owns all simulated files and processes."""
 
 DRIVES: dict[str, Drive] = {}
-"""By the path of their folder, with a final slash."""
+"""The mounted simulated drives, by the path of their directory with a trailing slash."""
 
-_inodes: dict[int, Inode] = {}  # by the descriptors of processes
+_inodes: dict[int, Inode] = {}  # by file descriptor of a simulated process
 _holders: dict[int, Process] = {}
 _numbers: dict[tuple[int, int], tuple[int, int]] = {}
 _serials = itertools.count(1)
@@ -41,7 +41,11 @@ def mount(drive: Drive) -> Drive:
 
 
 def locate(path: Any, dir_fd: int | None = None) -> tuple[Drive | None, str]:
-    """The drive of a path, and the absolute path without links in its folders. Raises OSError."""
+    """Return the simulated drive of a path (or None), and the absolute path with the symbolic links in its directories
+    resolved.
+
+    Raises OSError if the parent directory cannot be opened.
+    """
     fd = posix.open((parts := os.path.split(os.fsdecode(path)))[0] or ".", os.O_PATH, dir_fd=dir_fd)
     try:
         return _on_drive(os.path.normpath(os.path.join(_path_of(fd), parts[1])))
@@ -50,7 +54,8 @@ def locate(path: Any, dir_fd: int | None = None) -> tuple[Drive | None, str]:
 
 
 def drive_of(file: Any) -> Drive | None:
-    """The drive of a descriptor, or of what a path leads to. Raises OSError."""
+    """Return the simulated drive that a file descriptor or a path is on, or None. Raises OSError if the file does not
+    exist."""
     fd = posix.dup(file) if isinstance(file, int) else posix.open(file, os.O_PATH)
     try:
         return _on_drive(_path_of(fd))[0]
@@ -98,7 +103,10 @@ def _hold(fd: int, inode: Inode | None) -> int:
 
 
 def _disable(fd: int) -> None:
-    """Close the file of an ended process. The number stays taken, because a finalizer may still close it."""
+    """Close the file of an exited process by pointing its descriptor at /dev/null.
+
+    The descriptor number stays in use, because a finalizer may still close it.
+    """
     _inodes.pop(fd, None)
     posix.dup2(null := posix.open(os.devnull, os.O_RDWR), fd)
     posix.close(null)
@@ -115,7 +123,8 @@ def _close(fd: int) -> None:
 
 
 def pass_on(fd: int) -> Callable[[], int]:
-    """Returns a function that gives the process which calls it a descriptor of the same file."""
+    """Duplicate a descriptor for another simulated process. Return a function that this process calls to receive the
+    duplicate."""
     return partial(_hold, posix.dup(fd), _inodes.get(fd))
 
 
@@ -133,7 +142,7 @@ def _lock(file: Any, how: int) -> None:
 
 
 def _pwrite(fd: int, data: Buffer, offset: int | None = None) -> int:
-    """Without an offset this is `os.write`."""
+    """Simulate `os.pwrite`, or `os.write` if there is no offset."""
     if (inode := _inodes.get(fd)) is None:
         return posix.write(fd, data) if offset is None else posix.pwrite(fd, data, offset)
     inode.drive.begin_call()
@@ -155,7 +164,7 @@ def _pwritev(fd: int, buffers: Sequence[Buffer], offset: int) -> int:
 
 
 def _preadv(fd: int, buffers: Any, offset: int, flags: int = 0) -> int:
-    if flags and WORLD.random.random() < 0.3:  # RWF_NOWAIT, and the page is not cached
+    if flags and WORLD.random.random() < 0.3:  # simulates RWF_NOWAIT on a page that is not cached
         raise os_error(errno.EAGAIN)
     _maybe_fail_read(fd)
     return posix.preadv(fd, buffers, offset)
@@ -185,7 +194,7 @@ def _truncate(file: Any, size: int, *, only_grows: bool = False) -> None:
 
 
 def allocate(fd: int, offset: int, length: int, mode: int = 0) -> bool:
-    """fallocate(2). Any `mode` punches a hole. Preallocated space takes no real memory."""
+    """Simulate fallocate(2). Any nonzero `mode` punches a hole. Preallocated space uses no real memory."""
     if not mode:
         _truncate(fd, offset + length, only_grows=True)
     elif (length := min(length, _inodes[fd].size - offset)) > 0:
@@ -204,7 +213,7 @@ def _advise(fd: int, _offset: int, length: int, advice: int) -> None:
 
 
 def sync_drive(path: Any) -> None:
-    """syncfs(2)."""
+    """Simulate syncfs(2): sync the entire drive that contains the path."""
     if (drive := drive_of(path)) is not None:
         drive.sync(None)
 
@@ -218,7 +227,8 @@ def _statvfs(path: Any) -> os.statvfs_result:
 
 
 def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> os.stat_result:
-    """Inodes are numbered in the order of the first look at them, and each drive is a device."""
+    """Simulate `os.stat` deterministically: inodes are numbered in the order of their first stat, and each drive is a
+    separate device."""
     found = posix.stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
     if (numbers := _numbers.get((found.st_dev, found.st_ino))) is None:
         drive = drive_of(path) if follow_symlinks and dir_fd is None else locate(path, dir_fd)[0]
@@ -230,7 +240,7 @@ def _stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True)
 
 
 class Output(io.BytesIO):
-    """A stream that passes on what is written to it."""
+    """A writable stream that passes all data to a callback."""
 
     def __init__(self, take: Callable[[bytes], object]) -> None:
         self._take = take
@@ -258,7 +268,11 @@ class _File(io.FileIO):
 
 
 def _open_file(opener: Callable[[Any, int], int] | None, path: Any, flags: int) -> int:
-    """`io.FileIO` refuses a folder, and closes its descriptor without calling `close`."""
+    """Open a file for `io.FileIO`, and return its descriptor.
+
+    The descriptor of a directory is not tracked, because `io.FileIO` rejects a directory and closes its descriptor
+    without calling `close`.
+    """
     fd = opener(path, flags) if opener else _open(path, flags, 0o666)
     if stat.S_ISDIR(posix.fstat(fd).st_mode):
         _forget(fd)
@@ -307,7 +321,7 @@ def _system_file(path: str) -> str:
     raise os_error(errno.ENOENT)
 
 
-# ---- names
+# ---- directory operations
 
 
 def _mkdir(path: Any, mode: int = 0o777, *, dir_fd: int | None = None) -> None:
@@ -333,7 +347,7 @@ def _remove(remove: Callable[[str], None], path: Any, *, dir_fd: int | None = No
         drive.begin_call()
     is_folder = stat.S_ISDIR(posix.lstat(path).st_mode)
     if drive is None or is_folder != (remove is posix.rmdir) or (is_folder and posix.listdir(path)):
-        remove(path)  # on a drive, this raises the right error
+        remove(path)  # on a simulated drive, the real call only serves to raise the correct error
     else:
         drive.remove(path)
 
@@ -364,5 +378,6 @@ def install() -> None:
     replace(builtins, open=_open_object)
     replace(io, open=_open_object)
     vars(shutil).update(_USE_CP_SENDFILE=False, _USE_CP_COPY_FILE_RANGE=False)
-    # The other form of `rmtree` compares the results of `os.fstat` and of `os.scandir`, whose inodes are real.
+    # The descriptor-based `rmtree` cannot be used: it compares simulated inode numbers from `os.fstat` with real ones
+    # from `os.scandir`.
     vars(shutil).update(_use_fd_functions=False, _rmtree_impl=vars(shutil)["_rmtree_unsafe"])

@@ -1,9 +1,9 @@
-"""Connections in memory, and the links between hosts. No byte reaches a real socket.
+"""In-memory connections, and the links between simulated hosts. No byte reaches a real socket.
 
-* Within a host, bytes arrive at once. Between hosts they arrive in order, after the delay of their link.
-* A link that is cut holds bytes back, as the retransmissions of TCP do. A connection with keep-alive breaks after
+* Within a host, bytes arrive immediately. Between hosts, they arrive in order, after the delay of their link.
+* A link that is cut holds bytes back, as TCP retransmissions do. A connection with keep-alive breaks after
   `SILENCE_S_MAX`.
-* A host without power sends nothing, not even the end of its connections. They are reset when the host is back.
+* A host without power sends nothing, and does not even close its connections. They are reset when the host is back.
 """
 
 import errno
@@ -21,7 +21,7 @@ from chaos.sim.machine.scheduler import WORLD, Host, Process, Thread
 SILENCE_S_MAX = 5
 RETRANSMIT_S = 0.2
 
-_FIRST_DESCRIPTOR = 1 << 30  # no real descriptor is that high
+_FIRST_DESCRIPTOR = 1 << 30  # higher than any real file descriptor
 
 
 def os_error(code: int) -> OSError:
@@ -29,7 +29,8 @@ def os_error(code: int) -> OSError:
 
 
 class Network:
-    """`delays_s` has the links that are slow or cut (infinite), by sender and receiver."""
+    """The simulated hosts, sockets and listeners. `delays_s` has the delay of each slow link by (sender, receiver);
+    infinity means that the link is cut."""
 
     def __init__(self) -> None:
         self.hosts = {WORLD.process.host.address: WORLD.process.host}
@@ -45,7 +46,7 @@ class Network:
         return sender.is_on and receiver.is_on and self.delays_s.get((sender, receiver)) != inf
 
     def probe(self) -> None:
-        """Send keep-alive probes, now and each second."""
+        """Send keep-alive probes on all connections between hosts, and repeat this every second."""
         for end in [*self.ends.values()]:
             if (peer := end.peer) is None or peer.host is end.host or end.is_broken:
                 continue
@@ -64,39 +65,39 @@ NETWORK = Network()
 
 
 class End:
-    """A socket or one end of a pipe, as the kernel sees it. No method waits."""
+    """A simulated socket or one end of a pipe, at the level of the kernel. None of its methods blocks."""
 
     def __init__(self, family: int, host: Host) -> None:
         self.family, self.host, self.booted_at = family, host, host.booted_at
         self.name: Any = "" if family == socket.AF_UNIX else ("0.0.0.0", 0)  # noqa: S104 - not a real socket
         self.options: dict[tuple[int, int], Any] = {}
         self.peer: End | None = None
-        self.arrivals: deque[End] | None = None  # of a listener
+        self.arrivals: deque[End] | None = None  # connections that wait to be accepted; None unless listening
         self.error = self.silent_s = 0
         self.is_broken = self.is_closed = False
         self.waiters: list[Thread] = []
         self.on_change: Callable[[End], None] | None = None
-        self.timeout_s = inf  # of the calls that would block
+        self.timeout_s = inf  # timeout of blocking calls
         self._holders: set[Process] = set()
         self._received: deque[tuple[memoryview, Any]] = deque()
-        self._unread_bytes = 0  # sent by this end
+        self._unread_bytes = 0  # bytes sent by this end that the peer has not read yet
         self._has_ended = self._is_shut = False
         self._packets: deque[tuple[float, Host, Callable[[], None]]] = deque()
 
     def open(self) -> int:
-        """Give the running process a descriptor for this end."""
+        """Open this endpoint in the running process, and return its descriptor."""
         self._descriptor = next(NETWORK.descriptors)
         NETWORK.ends[self._descriptor] = self
         self.share(WORLD.process)
         return self._descriptor
 
     def share(self, process: Process) -> None:
-        """Keep the end open until this process has closed it too."""
+        """Keep the endpoint open until `process` has also closed it."""
         process.held[self] = partial(self.close, process)
         self._holders.add(process)
 
     def share_with_holders(self, other: "End") -> None:
-        """Share this end with the processes that have another end open."""
+        """Share this endpoint with all processes that have the endpoint `other` open."""
         for process in other._holders:
             self.share(process)
 
@@ -111,7 +112,8 @@ class End:
         NETWORK.listeners.setdefault(_place(self.host, self.name), []).append(self)
 
     def connect(self, host: Host, name: Any) -> None:
-        """Begin to connect. The end becomes writable, with a `peer` or an `error`."""
+        """Start connecting to an address on a host. The endpoint later becomes writable, with either `peer` or `error`
+        set."""
 
         def arrive() -> None:
             other = End(self.family, host)
@@ -134,18 +136,24 @@ class End:
         self._transmit(host, arrive)
 
     def send(self, data: memoryview, attached: Any = None) -> int:
-        """Returns how many bytes were taken. Raises BlockingIOError, OSError."""
+        """Send as much data as the window allows, and return the number of bytes sent.
+
+        Raises BlockingIOError if the window is full, and OSError if the connection is broken or shut down.
+        """
         if self.is_broken or self._is_shut or (peer := self.peer) is None:
             raise os_error(errno.EPIPE)
         if (room := NETWORK.window_bytes - self._unread_bytes) <= 0:
-            raise BlockingIOError(errno.EAGAIN, "the window is full")
+            raise BlockingIOError(errno.EAGAIN, "the send window is full")
         if taken := memoryview(bytes(data[:room])):
             self._unread_bytes += len(taken)
             self._transmit(peer.host, partial(peer._arrive, taken, attached))
         return len(taken)
 
     def receive(self, most: int) -> tuple[bytes, Any]:
-        """Returns bytes, and what was attached to the last of them. Raises BlockingIOError, OSError."""
+        """Return up to `most` received bytes, and the ancillary data that was attached to the last of them.
+
+        Raises BlockingIOError if no data has arrived, and OSError if the connection has failed.
+        """
         received, pieces, attached = self._received, [], None
         if not received:
             if self.error:
@@ -153,7 +161,7 @@ class End:
                 raise os_error(code)
             if self._has_ended or self.is_broken:
                 return b"", None
-            raise BlockingIOError(errno.EAGAIN, "nothing has arrived")
+            raise BlockingIOError(errno.EAGAIN, "no data has arrived yet")
         while received and most and attached is None:
             piece, attached = received.popleft()
             if len(piece) > most:
@@ -169,7 +177,7 @@ class End:
         return data, attached
 
     def shut(self) -> None:
-        """Send the end of the stream."""
+        """Shut down the sending side, so that the peer reads the end of the stream."""
         if self.peer is not None and not self._is_shut:
             self._is_shut = True
             self._transmit(self.peer.host, self.peer._end)
@@ -243,7 +251,7 @@ class End:
 
 
 def open_pair(flags: int = 0) -> tuple[int, int]:
-    """The descriptors of two connected ends, as of `os.pipe2`."""
+    """Return the descriptors of two connected endpoints, like `os.pipe2`."""
     one, other = End(socket.AF_UNIX, WORLD.process.host), End(socket.AF_UNIX, WORLD.process.host)
     one.peer, other.peer = other, one
     one.timeout_s = other.timeout_s = 0 if flags & os.O_NONBLOCK else inf
@@ -255,6 +263,7 @@ def _place(host: Host, name: Any) -> tuple[Host, str | int]:
 
 
 def _best_for(name: Any, listeners: list[End]) -> list[End]:
-    """Of the listeners on a port, those with the wanted address come first, and then those with all addresses."""
+    """Return the listeners on a port that best match an address: those bound to that address, else those bound to all
+    addresses, else all."""
     exact, everywhere = ([one for one in listeners if one.name[0] == wanted] for wanted in (name[0], "0.0.0.0"))  # noqa: S104
     return exact or everywhere or listeners

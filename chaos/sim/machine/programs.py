@@ -1,4 +1,4 @@
-"""Runs Python programs as simulated processes, and keeps the real machine out of their sight and reach."""
+"""Runs Python programs as simulated processes, and isolates them from the real machine."""
 
 import errno
 import faulthandler
@@ -29,20 +29,24 @@ MEMORY_PAGES = 2 << 20
 
 
 on_line: list[Callable[[str], None]] = []
-"""These functions get each line that a program prints, in the thread that prints it."""
+"""Callbacks that receive each line that a simulated process prints. They are called in the thread that prints the
+line."""
 
-_output_files: dict[Process, Any] = {}  # by default, the children of these processes print there too
+_output_files: dict[Process, Any] = {}  # the output file of each process, which its children inherit by default
 
 
 class Program:
-    """As `subprocess.Popen`, for `python -m MODULE`. The program gets input only from `communicate`. With a
-    `preexec_fn` or a pipe as its input, the program gets SIGTERM when its parent ends."""
+    """A replacement for `subprocess.Popen` that runs `python -m MODULE` as a simulated process.
+
+    The process gets input only from `communicate`. If it has a `preexec_fn` or a pipe as its input, it gets SIGTERM
+    when its parent exits.
+    """
 
     def __init__(self, args: Sequence[Any], *, host: Host | None = None, **options: Any) -> None:
         self.args = [*map(str, args)]
         if self.args[0] == str(Path(sys.executable).with_name("trilith")):
             self.args[:1] = sys.executable, "-m", "api.cli.main"
-        assert self.args[0] == sys.executable, f"{self.args[0]} is not simulated"
+        assert self.args[0] == sys.executable, f"cannot simulate {self.args[0]}: only Python modules can be run"
         self._words = self.args[self.args.index("-m") + 1 :]
         self._is_text = any(map(options.get, ("text", "encoding", "errors")))
         self._environment = dict(options.get("env") or os.environ)
@@ -58,7 +62,8 @@ class Program:
         if hasattr(output, "fileno"):
             output = _output_files[self.process] = io.FileIO(posix.dup(output.fileno()), "w", closefd=False)
         self._stdout = self._stderr = self._stream(output, self._captured[0])
-        if options.get("stderr") is None and "--node" in WORLD.process.name:  # a role's child inherits its log
+        # A child of a node process writes to the node's log.
+        if options.get("stderr") is None and "--node" in WORLD.process.name:
             self._stderr = cast(io.TextIOWrapper, sys.stderr)
         elif options.get("stderr") != subprocess.STDOUT:
             self._stderr = self._stream(options.get("stderr") or inherited, self._captured[1])
@@ -70,7 +75,8 @@ class Program:
             self.kill()
 
     def _stream(self, target: Any, captured: bytearray) -> io.TextIOWrapper:
-        """Output to a file meets no faults."""
+        """Return a text stream for the process's stdout or stderr. Output to a file bypasses the simulated drive's
+        faults."""
         pipe, file = NETWORK.ends.get(target), posix.dup(target.fileno()) if hasattr(target, "fileno") else None
 
         def take(data: bytes) -> None:
@@ -93,7 +99,7 @@ class Program:
         module = importlib.import_module(self._words[0])
         if hasattr(module, "__path__"):
             module = importlib.import_module(f"{module.__name__}.__main__")
-        # Only the last block runs, and not the whole module again, so that replacements in the module stay.
+        # Run only the `__main__` block, and not the entire module again, so that patches of the module stay in effect.
         _, block = Path(str(module.__file__)).read_text("utf-8").split('\nif __name__ == "__main__":')
         try:
             exec(f"if True:{block}", vars(module))  # noqa: S102 - our own modules
@@ -129,7 +135,8 @@ class Program:
 
 
 class _TrioProcess(trio.abc.ReceiveStream):
-    """As `trio.Process`. It is also the stream of the program's output, which arrives when the program has ended."""
+    """A replacement for `trio.Process`. It doubles as the stream of the process's output, which is available once the
+    process has exited."""
 
     def __init__(self, program: Program) -> None:
         self._program = program
@@ -152,8 +159,11 @@ class _TrioProcess(trio.abc.ReceiveStream):
 
 
 def call_in_process[T](name: str, host: Host, function: Callable[[], T], timeout_s: float = inf) -> T:
-    """Call a function in a new process, which ends with the running one. Raises what the function raises, or
-    ChildProcessError if the process was killed or took too long."""
+    """Call a function in a new simulated process, and return its result. The new process is killed if the calling
+    process exits.
+
+    Raises what the function raises, or ChildProcessError if the process was killed or timed out.
+    """
     outcomes: list[Outcome[T]] = []
     streams, parent = {"stdout": sys.stdout, "stderr": sys.stderr}, WORLD.process
 
@@ -173,7 +183,7 @@ def call_in_process[T](name: str, host: Host, function: Callable[[], T], timeout
 
 
 def cut_power(host: Host) -> None:
-    """End all processes of a host, and lose what its drives have not synced."""
+    """Cut the power of a host: kill all its processes, and lose unsynced changes on its drives."""
     host.is_on = False
     for process in WORLD.processes.values():
         if process.host is host:
@@ -217,7 +227,8 @@ def _find(pid: int) -> Process:
 
 def _signal_group(group: int, number: int) -> None:
     members = (one for one in WORLD.processes.values() if one.group == group)
-    for process in sorted(members, key=lambda one: one is WORLD.process):  # the end of the caller does not return
+    # The caller is signalled last, because killing it does not return.
+    for process in sorted(members, key=lambda one: one is WORLD.process):
         WORLD.send_signal(process, number)
 
 
@@ -229,7 +240,8 @@ def _open_pidfd(pid: int) -> int:
 
 
 def _set_handler(number: int, handler: object) -> signal.Handlers:
-    """A handler that is a function does not run: its signal ends the process."""
+    """Simulate `signal.signal`. Only SIG_IGN is honoured: a handler function never runs, and its signal terminates the
+    process."""
     WORLD.process.handlers.pop(number, None)
     if handler == signal.SIG_IGN:
         WORLD.process.handlers[number] = ignore
@@ -237,7 +249,7 @@ def _set_handler(number: int, handler: object) -> signal.Handlers:
 
 
 def _refuse(*_: object) -> NoReturn:
-    raise AssertionError("this call is not simulated")
+    raise AssertionError("the product made a system call that the simulator does not support")
 
 
 def install() -> None:
@@ -252,7 +264,7 @@ def install() -> None:
     replace(subprocess, Popen=Program)
     replace(trio, run_process=_run_process)
     replace(trio.lowlevel, open_process=_open_process)
-    vars(os)["pidfd_open"] = _open_pidfd  # some builds of Python lack it
+    vars(os)["pidfd_open"] = _open_pidfd  # some builds of Python lack os.pidfd_open
     replace(
         os,
         read=lambda fd, most: read(fd, most) if fd else WORLD.wait(),

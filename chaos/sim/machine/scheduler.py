@@ -3,8 +3,8 @@
 Rules:
 * Threads are real, but only one runs at a time. A thread runs until it waits, and the seed then chooses the next one.
 * If no thread can run, the clock jumps to the next timer.
-* The threads of a process that has ended never run again, so a kill runs no `finally` block.
-* No real thread exits, because its finalizers would run beside the next thread.
+* The threads of an exited process never run again, so a kill runs no `finally` block.
+* No real thread exits, because its finalizers would run concurrently with the next thread.
 """
 
 import _thread
@@ -19,14 +19,14 @@ from random import Random
 from typing import Any
 
 EPOCH_S = 1_767_225_600
-"""Virtual time begins on 1 January 2026."""
+"""The Unix time at which virtual time begins: 1 January 2026."""
 
-_FIRST_PID = 5_000_000  # above the highest pid of Linux
+_FIRST_PID = 5_000_000  # above the highest real process id on Linux
 
 
 @dataclass(eq=False)
 class Host:
-    """A machine. Its wall clock is wrong by `offset_s`, and its monotonic clock counts from `booted_at`."""
+    """A simulated machine. Its wall clock is wrong by `offset_s`, and its monotonic clock counts from `booted_at`."""
 
     name: str
     address: str
@@ -37,7 +37,11 @@ class Host:
 
 @dataclass(eq=False)
 class Process:
-    """`code` is the exit code, or minus the signal. The functions in `held` release what the process has open."""
+    """A simulated process.
+
+    `code` is its exit code, the negated number of the signal that killed it, or None while it runs. The functions in
+    `held` release the resources that the process has open.
+    """
 
     name: str
     host: Host
@@ -55,11 +59,11 @@ class Process:
 
 
 class Thread:
-    """A real thread, which stays behind its gate while it is not its turn."""
+    """A real thread under the simulator's scheduler. It blocks on its `gate` lock until the scheduler selects it."""
 
     def __init__(self, process: Process) -> None:
         self.process = process
-        self.wait_number = 0  # 0 unless it waits
+        self.wait_number = 0  # identifies the current wait; 0 if the thread is not waiting
         self.gate = _thread.allocate_lock()
         self.gate.acquire()
         self._errand: tuple[Callable[[], object], Thread] | None = None
@@ -73,7 +77,7 @@ class Thread:
             self.gate.acquire()
 
     def call(self, errand: Callable[[], object]) -> None:
-        """Run a function that never waits in this thread, even after the end of its process."""
+        """Run a non-blocking function on this thread, even if the thread's process has exited."""
         if self is WORLD.thread:
             errand()
         else:
@@ -83,7 +87,10 @@ class Thread:
 
 
 class World:
-    """All processes and timers. The real main thread belongs to the process `director`, which gets no faults."""
+    """The scheduler of all simulated processes, threads and timers.
+
+    The real main thread belongs to the process `director`, into which no faults are injected.
+    """
 
     def __init__(self) -> None:
         self.random = Random(0)
@@ -101,7 +108,7 @@ class World:
     # ---- processes
 
     def keep_apart(self, owner: object, name: str, new: Callable[[], object]) -> None:
-        """Give each process its own value of a global variable. Call this before the first process starts."""
+        """Give each simulated process its own value of a global variable. Call this before the first process starts."""
         self._variables.append((owner, name, new))
         self.process.variables.append(getattr(owner, name))
 
@@ -113,7 +120,7 @@ class World:
         return process
 
     def end(self, process: Process, code: int = -signal.SIGKILL) -> None:
-        """End a process at once. Does not return to a thread of that process."""
+        """Terminate a process immediately. If the calling thread belongs to that process, the call never returns."""
         if process.code is None:
             process.code = code
             for notify in self.on_end:
@@ -135,21 +142,21 @@ class World:
             process.handlers[number](number)
 
     def join(self, process: Process, timeout_s: float = inf) -> int | None:
-        """Wait for the exit code; None after the timeout."""
+        """Wait for a process to exit, and return its exit code, or None after the timeout."""
         self.wait_for(lambda: process.code is not None, process.waiters, timeout_s)
         return process.code
 
     # ---- threads
 
     def start_thread(self, function: Callable[[], object], process: Process | None = None) -> None:
-        """An exception of the function goes to `sys.excepthook`."""
+        """Start a simulated thread that runs `function`. An exception from the function goes to `sys.excepthook`."""
         thread = Thread(process or self.process)
 
         def run() -> None:
             thread.park()
             try:
                 function()
-            except BaseException as error:  # noqa: BLE001 - reported
+            except BaseException as error:  # noqa: BLE001 - reported through sys.excepthook
                 sys.excepthook(type(error), error, error.__traceback__)
             while True:
                 self.wait()
@@ -158,7 +165,7 @@ class World:
         self._ready.append(thread)
 
     def after(self, delay_s: float, action: Callable[[], object]) -> None:
-        """Call a function later, between two threads. The function must not wait."""
+        """Schedule a function to run after a delay, at a thread switch. The function must not block."""
         heappush(self._timers, (self.now + delay_s, next(self._numbers), action))
 
     def wake(self, thread: Thread) -> None:
@@ -171,7 +178,8 @@ class World:
             self.wake(thread)
 
     def wait_for(self, condition: Callable[[], object], waiters: list[Thread], timeout_s: float = inf) -> bool:
-        """Returns whether the condition became true in time. Whoever changes the condition wakes the `waiters`."""
+        """Wait until the condition is true, and return False on timeout. Code that changes the condition must wake the
+        `waiters`."""
         until = self.now + timeout_s
         while not condition():
             if self.now >= until:
@@ -185,7 +193,7 @@ class World:
         self.wait(self.now + max(seconds, 1e-6))
 
     def wait(self, until: float = inf) -> None:
-        """Let other threads run, until this thread is woken or that time has come."""
+        """Let other threads run until this thread is woken, or the virtual time `until` is reached."""
         me = self.thread
         me.wait_number = next(self._numbers)
         if until != inf:
@@ -206,7 +214,7 @@ class World:
         ready, timers = self._ready, self._timers
         while True:
             while not ready or (timers and timers[0][0] <= self.now):
-                assert timers, "all threads wait for each other"
+                assert timers, "deadlock: all threads are waiting, and no timer is pending"
                 at, number, due = heappop(timers)
                 self.now = max(self.now, at)
                 if not isinstance(due, Thread):
@@ -221,7 +229,7 @@ class World:
 
 
 WORLD = World()
-"""A real process simulates one seed."""
+"""The only scheduler in this real process, which simulates a single seed."""
 
 
 def wall_time() -> float:
@@ -236,16 +244,20 @@ _numbered: dict[int, tuple[int, object]] = {}
 
 
 def numbered(one: object) -> int:
-    """As `id`, but equal in each run. The object is kept, so that no other object gets its address."""
+    """Return a unique number for an object, like `id`, but the same in every run.
+
+    The object is kept alive, so that no other object gets its address.
+    """
     return (_numbered.get(id(one)) or _numbered.setdefault(id(one), (len(_numbered), one)))[0]
 
 
 def replace(owner: object, **attributes: object) -> None:
-    """Replace attributes of a module or a class. Raises AttributeError if an attribute has been renamed."""
+    """Replace attributes of a module or a class. Raises AttributeError if an attribute does not exist, for example
+    after a rename."""
     for name, value in attributes.items():
         getattr(owner, name)
         setattr(owner, name, value)
 
 
 def ignore(*_arguments: object, **_named: object) -> None:
-    """Replaces a function that would change the real process."""
+    """Do nothing. This replaces functions that would affect the real process."""

@@ -1,10 +1,10 @@
-"""Puts `socket`, `select.poll` and pipes on the simulated network."""
+"""Replaces `socket`, `select.poll` and pipes with versions that use the simulated network."""
 
 import errno
 import io
 import os
 import select
-import selectors  # noqa: F401 - it tries the real poll
+import selectors  # noqa: F401 - imported before the patch, because it probes the real poll
 import socket
 import ssl
 import struct
@@ -24,7 +24,8 @@ _NO_CHECK_TIME = 0x200000  # X509_V_FLAG_NO_CHECK_TIME of OpenSSL
 
 
 class Socket:
-    """As `socket.socket`, for streams. A datagram socket only reveals the address of its host."""
+    """A replacement for `socket.socket` that supports stream sockets. A datagram socket can only be used to find the
+    address of its host."""
 
     def __init__(
         self, family: int = socket.AF_INET, type: int = socket.SOCK_STREAM, proto: int = 0, fileno: int | None = None
@@ -75,7 +76,7 @@ class Socket:
         self._end.timeout_s = inf if blocks else 0
 
     def set_inheritable(self, _is_inheritable: bool) -> None:
-        """A simulated program inherits only the descriptors in `pass_fds`."""
+        """Do nothing, because a simulated process inherits only the descriptors in `pass_fds`."""
 
     def settimeout(self, seconds: float | None) -> None:
         self._end.timeout_s = inf if seconds is None else seconds
@@ -152,7 +153,7 @@ class Socket:
             view = view[self.send(view) :]
 
     def recv(self, most: int, flags: int = 0) -> bytes:
-        assert not flags or flags == socket.MSG_WAITALL, "no other flag is simulated"
+        assert not flags or flags == socket.MSG_WAITALL, "MSG_WAITALL is the only recv flag that is simulated"
         return self._once(End.is_readable).receive(most)[0]
 
     def recv_into(self, buffer: Buffer, most: int = 0, flags: int = 0) -> int:
@@ -162,7 +163,7 @@ class Socket:
         return len(data)
 
     def send_fds(self, parts: Iterable[Buffer], fds: list[int]) -> int:
-        assert self.family == socket.AF_UNIX, "files are passed only within a host"
+        assert self.family == socket.AF_UNIX, "file descriptors can only be passed over a Unix socket"
         end = self._once(End.is_writable)
         passed = [partial(int, fd) if fd in NETWORK.ends else files.pass_on(fd) for fd in fds]
         sent = end.send(memoryview(b"".join(parts)), passed)
@@ -183,11 +184,11 @@ class Socket:
     def recvfrom(self, *_: object) -> None:
         raise os_error(errno.EOPNOTSUPP)
 
-    recvfrom_into = recvmsg = sendto = recvfrom  # trio looks these up when it is imported
+    recvfrom_into = recvmsg = sendto = recvfrom  # unsupported, but trio looks these methods up at import
 
 
 class SecureSocket(Socket):
-    """As `ssl.SSLSocket`, for a client."""
+    """A replacement for `ssl.SSLSocket` on the client side of a simulated connection."""
 
     def __init__(self, context: ssl.SSLContext, plain: Socket, server_hostname: str | None = None) -> None:
         super().__init__(fileno=plain.detach())
@@ -222,7 +223,7 @@ class SecureSocket(Socket):
 
 
 class Poll:
-    """As `select.poll`, for whether sockets are readable at this moment."""
+    """A replacement for `select.poll` that reports which sockets are readable right now. It never waits."""
 
     def __init__(self) -> None:
         self._fds: list[int] = []
@@ -232,12 +233,12 @@ class Poll:
         self._fds.append(file if isinstance(file, int) else file.fileno())
 
     def poll(self, timeout_ms: float) -> list[tuple[int, int]]:
-        assert timeout_ms == 0, "a poll that waits is not simulated"
+        assert timeout_ms == 0, "poll with a nonzero timeout is not simulated"
         return [(fd, select.POLLIN) for fd in self._fds if fd not in NETWORK.ends or NETWORK.ends[fd].is_readable()]
 
 
 def _without_dates(context: ssl.SSLContext, *given: Any, **named: Any) -> ssl.SSLObject:
-    """OpenSSL would check the dates of certificates by the real clock."""
+    """Call `wrap_bio` with the check of certificate dates turned off, because OpenSSL would use the real clock."""
     context.verify_flags |= _NO_CHECK_TIME
     return _wrap_bio(context, *given, **named)
 

@@ -1,4 +1,5 @@
-"""Puts `threading`, `queue`, `time` and random bytes under the scheduler."""
+"""Replaces `threading`, `queue`, `time` and the sources of randomness with versions that the simulator's scheduler
+controls."""
 
 import gc
 import os
@@ -13,11 +14,12 @@ from typing import Any
 from chaos.sim.machine.scheduler import WORLD, Process, Thread, ignore, monotonic_time, numbered, replace, wall_time
 
 _module_locks: list["Lock"] = []
-"""Locks that imports have made. All processes share them, so the end of a process must release them."""
+"""The locks that were created at import time. All simulated processes share them, so they must be released when their
+holder exits."""
 
 
 class Lock:
-    """As `threading.Lock`."""
+    """A replacement for `threading.Lock` that waits through the simulator's scheduler."""
 
     __slots__ = ("_waiters", "holder")
 
@@ -75,11 +77,12 @@ def _at_wall_time[T](convert: Callable[[float], T]) -> Callable[..., T]:
 
 
 def install() -> None:
-    reentrant = type("RLock", (vars(threading)["_PyRLock"],), {"__module__": "_thread"})  # trio asserts the module
+    # Trio asserts that the class is from `_thread`.
+    reentrant = type("RLock", (vars(threading)["_PyRLock"],), {"__module__": "_thread"})
     replace(threading, Lock=Lock, _allocate_lock=Lock, _CRLock=reentrant, _time=monotonic_time)
     replace(
         threading.Thread,
-        __hash__=numbered,  # a pool joins its threads in the order of a set
+        __hash__=numbered,  # a thread pool joins its threads in set order, which must be deterministic
         start=_start,
         join=lambda thread, timeout=None: ignore(thread.ended.wait(timeout)),
         is_alive=lambda thread: hasattr(thread, "ended") and not thread.ended.is_set(),
@@ -102,5 +105,5 @@ def install() -> None:
     replace(os, urandom=WORLD.random.randbytes)
     replace(random, _urandom=WORLD.random.randbytes)
     replace(random.Random, seed=lambda self, a=None: seed(self, WORLD.random.getrandbits(64) if a is None else a))
-    gc.disable()  # a collection would run the finalizers of one process in another
+    gc.disable()  # a garbage collection would run one simulated process's finalizers in another
     replace(gc, enable=ignore, collect=ignore, freeze=ignore)

@@ -1,1 +1,2 @@
-"""Mutants: planted faults, each of which removes one rule, and which the simulator must find."""
+"""Mutants: deliberately planted bugs, each of which removes one rule of the product. A simulator must find each of
+them."""

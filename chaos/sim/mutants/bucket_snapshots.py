@@ -1,5 +1,8 @@
-"""Mutants of the rules of transactions, snapshots and restores: see `chaos.sim.mutants`. The simulator of snapshots
-must find them, and that of the metadata those that depend on members and on direct reads."""
+"""Mutants of the rules of transactions, bucket snapshots and restores (see `chaos.sim.mutants`).
+
+The Raft simulator must find the mutants that depend on members or on direct reads. The bucket snapshot simulator must
+find the others.
+"""
 
 from functools import partial
 from typing import Any
@@ -26,37 +29,37 @@ from metaraft.state.trash import release_body
 _snapshot_mutant = partial(mutant, simulator=simulate_bucket_snapshots)
 
 _ATOMIC = "transactions: all or nothing"
-_EXACT = "bucket snapshots: a point shows what the bucket had"
-_FREED = "bucket snapshots: what nothing covers is freed"
+_EXACT = "bucket snapshots: a snapshot or point in time shows exactly what the bucket contained"
+_FREED = "bucket snapshots: versions that no snapshot or history needs are freed"
 
 
 @mutant("reads half a transaction directly", Transact, "changed_keys", _ATOMIC)
 def _(_original: Any, self: Transact) -> tuple[str]:
-    """a notice names only the first key of a transaction"""
+    """a member's notice to direct readers lists only the first key that a transaction changes"""
     return (self.operations[0].key,)
 
 
 @mutant("reads half a rename directly", RenameObject, "changed_keys", _ATOMIC)
 def _(_original: Any, self: RenameObject) -> tuple[str]:
-    """a notice names only the new key of a rename"""
+    """a member's notice to direct readers lists only the new key of a rename, and omits the old key"""
     return (self.key,)
 
 
 @mutant("keeps the counters of a refusal", Counters, "load", _ATOMIC)
 def _(original: Any, self: Counters) -> None:
-    """a refused transaction restores its rows, but not the revision and the usage in memory"""
+    """a refused transaction rolls back its rows, but not the revision and usage counters in memory"""
     if not hasattr(self, "state"):
         original(self)
 
 
 @_snapshot_mutant("keeps half a transaction", UndoLog, "undo", _ATOMIC)
 def _(*_: Any) -> None:
-    """a refused transaction keeps its first operations"""
+    """a refused transaction keeps the effects of its earlier operations"""
 
 
 @_snapshot_mutant("ignores a check", operations, "unmet", _ATOMIC)
 def _(*_: Any) -> None:
-    """the condition of a check or a rename does not stop its transaction"""
+    """a failed condition of a check or a rename does not abort its transaction"""
 
 
 def _release_no_body(original: Any, counters: Counters, bucket: Any, found: Any) -> Any:
@@ -65,7 +68,7 @@ def _release_no_body(original: Any, counters: Counters, bucket: Any, found: Any)
 
 @_snapshot_mutant("keeps no references", versions, "_remove", _EXACT, (trimming, "release_version", _release_no_body))
 def _(original: Any, counters: Counters, place: Any, found: Any, revision: int) -> Any:
-    """a version that is kept sends its references to the trash at once, and not when it is trimmed"""
+    """an old version that a snapshot keeps releases its chunks immediately, instead of when it is trimmed"""
     released = original(counters, place, found, revision)
     is_kept = is_covered(place.bucket, found.version.revision)
     return release_body(counters, place.bucket.space, found.version.body) if is_kept else released
@@ -73,51 +76,55 @@ def _(original: Any, counters: Counters, place: Any, found: Any, revision: int) 
 
 @_snapshot_mutant("trims under a snapshot", trimming, "is_shown", _EXACT)
 def _(original: Any, rows: Any, revisions: list[int], *rest: Any) -> Any:
-    """trimming ignores the oldest snapshot"""
+    """trimming of old versions ignores the oldest snapshot"""
     return original(rows, revisions[1:], *rest)
 
 
 @_snapshot_mutant("trims within the window", history, "oldest_time", _EXACT)
 def _(original: Any, bucket: Any, *rest: Any) -> Any:
-    """trimming takes the history for half as long as it is"""
+    """trimming of old versions treats the bucket's history as half of its configured length"""
     return original(replace(bucket, history_ms=bucket.history_ms // 2), *rest)
 
 
 @_snapshot_mutant("reads one revision too far", View, "__init__", _EXACT)
 def _(original: Any, self: View, rows: Any, bucket: Any, revision: int | None) -> None:
-    """a point also shows the first change after it"""
+    """a snapshot or point in time also shows the first change after it"""
     original(self, rows, bucket, revision and revision + 1)
 
 
 @_snapshot_mutant("reads one millisecond too early", timeline, "_revision_at_time", _EXACT)
 def _(original: Any, rows: Any, bucket: Any, time_ms: int, *rest: Any) -> Any:
-    """a time lacks the changes of its own millisecond"""
+    """a read at a point in time omits the changes made in that same millisecond"""
     earlier = original(rows, bucket, time_ms - 1, *rest)
     return earlier if isinstance(earlier, int) else original(rows, bucket, time_ms, *rest)
 
 
-@_snapshot_mutant("forgets former tags", objects, "keep_former", _EXACT)
+@_snapshot_mutant("forgets previous tags", objects, "keep_former", _EXACT)
 def _(*_: Any) -> None:
-    """new tags appear in older snapshots"""
+    """tags that are set later also appear in older snapshots"""
 
 
 @_snapshot_mutant("trims without the trash", trimming, "add_trash", _FREED)
 def _(*_: Any) -> None:
-    """a version that is trimmed keeps its references"""
+    """a trimmed version never releases its chunk references"""
 
 
 @_snapshot_mutant("trims nothing after a removal", snapshots, "with_sweep", _FREED)
 def _(_original: Any, unchanged: Any, *_: Any) -> Any:
-    """what only a removed snapshot showed stays"""
+    """versions that only a removed snapshot needed are never freed"""
     return unchanged
 
 
-@_snapshot_mutant("restores over a newer write", Steps, "take", "restore: a later write stays")
+@_snapshot_mutant(
+    "restores over a newer write", Steps, "take", "restore: a write after the start of the restore is kept"
+)
 def _(original: Any, self: Steps, step: Any, counts: Any) -> Any:
-    """a restore replaces what a client has written since its start"""
+    """a restore overwrites objects that a client has written since the restore began"""
     return original(self, replace(step, target=mark_of(object_in(self.views()[1], step.key))), counts)
 
 
-@_snapshot_mutant("pins no point", jobs, "put_timeline", "restore: its point stays until it ends")
+@_snapshot_mutant(
+    "pins no point", jobs, "put_timeline", "restore: its source snapshot or time is kept until it finishes"
+)
 def _(*_: Any) -> None:
-    """the snapshot or the time that a job reads may be trimmed"""
+    """the snapshot or point in time that a running job reads can be trimmed"""

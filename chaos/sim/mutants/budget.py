@@ -1,4 +1,4 @@
-"""Mutants of the budget of a disk and the ceiling of a host: see `chaos.sim.mutants`."""
+"""Mutants of a disk's I/O budget for background work, and of a host's bandwidth limit (see `chaos.sim.mutants`)."""
 
 import math
 from contextlib import nullcontext
@@ -13,12 +13,12 @@ from chunkd import budget
 from chunkd.budget import Budget
 from chunkd.protocol.host_ceiling import HostCeiling
 
-_budget_mutant = partial(mutant, source="the budget of a disk", simulator=simulate)
+_budget_mutant = partial(mutant, source="a disk's I/O budget for background work", simulator=simulate)
 
 
 @_budget_mutant("takes no turns", Budget, "turn")
 def _(*_: Any) -> Any:
-    """all background transfers use the disk at once"""
+    """all background transfers use the disk concurrently, instead of one at a time"""
     return nullcontext()
 
 
@@ -30,23 +30,23 @@ def _(*_: Any) -> float:
 
 @_budget_mutant("takes every gap", Budget, "_clients_waited_s")
 def _(*_: Any) -> float:
-    """a turn begins in each pause of a client, however long that client has waited"""
+    """background work takes the disk in every pause between client requests, however long the clients have waited"""
     return 0.0
 
 
 @_budget_mutant("starves repair", Budget, "_end_turn")
 def _(original: Any, self: Budget, waited_s: float) -> None:
-    """background work waits until the disk has no client"""
+    """background work waits until no client uses the disk"""
     original(self, waited_s)
     self._yield_until = math.inf
 
 
 @_budget_mutant("waits past the deadline", budget, "give_up_at")
 def _(*_: Any) -> Any:
-    """a busy disk looks like one that hangs"""
+    """a background request waits past its deadline, so a busy disk looks like a hung disk"""
     return nullcontext()
 
 
 @_budget_mutant("fills the link", HostCeiling, "wait")
 async def _(*_: Any) -> None:
-    """the disks of a host send as fast as they can"""
+    """the disks of a host ignore its bandwidth limit, and send as fast as they can"""

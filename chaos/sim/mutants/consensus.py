@@ -1,9 +1,9 @@
-"""Mutants of the log, of elections, of the journal and of retries.
+"""Mutants of the Raft log, elections, the journal and retries.
 
-The source `PySyncObj` marks a fault that the library has without our guards. Two rules are kept by code
-around LMDB and threads, for which the simulator has substitutes: their faults are planted in
-`chaos.sim.cluster.database`, and show only that the checker sees the effect; docs/internals/simulation.md names the
-tests of the product's own code.
+The source `PySyncObj` marks a bug that this library has without Trilith's guards. Two rules are enforced by code around
+LMDB and threads, which the simulator replaces with substitutes. Their mutants are planted in
+`chaos.sim.cluster.database`, and show only that the checker detects the effect. docs/internals/simulation.md lists the
+tests of the product's own code for these rules.
 """
 
 import contextlib
@@ -37,9 +37,9 @@ from metaraft.snapshot import install
 # ---- the log
 
 
-@mutant("truncates what matches", engine, "take", "library, follower truncates matching entries")
+@mutant("truncates what matches", engine, "take", "PySyncObj: a follower truncates matching entries")
 def _(_: Any, log: Log, append: AppendEntries, committed: int) -> Accepted | Conflict:
-    """a follower drops entries that match the leader's before it adds them again"""
+    """a follower drops log entries that match the leader's, and then adds them again"""
     conflict = core_log._conflict(log, append, committed)
     if conflict is not None:
         return conflict
@@ -63,15 +63,15 @@ def _(_: Any, log: Log, append: AppendEntries, _committed: int) -> Accepted | Co
 
 @mutant("commits unchecked", Member, "_on_append", "PySyncObj")
 def _(original: Any, self: Member, node: Node, message: AppendEntries) -> None:
-    """an append that does not follow the log still advances the commit index"""
+    """an append that does not match the follower's log still advances its commit index"""
     original(self, node, message)
     if message.term == self.term:
         self._SyncObj__raftCommitIndex = max(self.commit, min(message.commit, self.log.last_index))
 
 
-@mutant("acks without term", Member, "_on_append_response", "library, next_node_idx has no term")
+@mutant("acks without term", Member, "_on_append_response", "PySyncObj: next_node_idx has no term")
 def _(_: Any, self: Member, node: Node, message: AppendResponse) -> None:
-    """a leader counts responses to another term's appends"""
+    """a leader counts responses to appends from another term"""
     if message.term > self.term:
         self._adopt(message.term)
         return
@@ -88,7 +88,7 @@ def _(_: Any, self: Member, node: Node, message: AppendResponse) -> None:
 
 @mutant("forgets the hint", Peer, "answered", "PySyncObj")
 def _(original: Any, self: Peer, answer: AppendResponse, log: Log, now: float) -> bool:
-    """refusals of pipelined appends overwrite the index where the logs may match"""
+    """rejections of pipelined appends overwrite the hint about where the logs may match"""
     counts: bool = original(self, answer, log, now)
     if not answer.accepted:
         self._probe(log.last_index + 1)
@@ -106,14 +106,14 @@ def _(_: Any, self: Member) -> None:
 
 @mutant("answers before a commit", Member, "advance_commit", "Raft, 5.3")
 def _(_: Any, self: Member) -> None:
-    """a leader commits entries that only it has"""
+    """a leader commits entries that no follower has"""
     if self.log.last_index >= self._noop_index:
         self._SyncObj__raftCommitIndex = max(self.commit, self.log.last_index)
 
 
 @mutant("counts itself unsynced", Member, "propose", "PySyncObj")
 def _(original: Any, self: Member, data: bytes) -> tuple[int, int]:
-    """a leader counts its own entry before it is on its disk"""
+    """a leader counts its own copy of an entry before it has synced the entry to disk"""
     place: tuple[int, int] = original(self, data)
     self.advance_commit()
     return place
@@ -121,7 +121,7 @@ def _(original: Any, self: Member, data: bytes) -> tuple[int, int]:
 
 @mutant("restores too high a commit", LibraryJournal, "getRaftCommitIndex", "PySyncObj")
 def _(_: Any, self: LibraryJournal) -> int:
-    """after a restart the whole log counts as committed"""
+    """after a restart, the entire log counts as committed"""
     return self._log.last_index
 
 
@@ -135,8 +135,9 @@ def _(_: Any, self: Elector, node: Node, answer: VoteResponse) -> None:
         super(Elector, self)._SyncObj__onMessageReceived(node, {"type": "response_vote", "term": answer.term})
 
 
-# Both comparisons must go. Without the one in the vote alone little breaks: a candidate that is refused in the pre-vote
-# never campaigns. Without the one in the pre-vote alone a member with a shorter log campaigns, and the vote refuses it.
+# The mutant must remove the log comparison from both the vote and the pre-vote. If only the vote lacks it, little
+# breaks, because a candidate that is refused in the pre-vote never campaigns. If only the pre-vote lacks it, a member
+# with a shorter log campaigns, and is then refused in the vote.
 @mutant("votes for shorter logs", Member, "_SyncObj__onMessageReceived", "Raft, 5.4.1")
 def _(original: Any, self: Member, node: Node, message: Message) -> None:
     """votes and pre-votes are granted without comparing the logs"""
@@ -147,13 +148,13 @@ def _(original: Any, self: Member, node: Node, message: Message) -> None:
 
 @mutant("forgets its vote", journal.Journal, "_record", "Raft, figure 2: votedFor is persistent")
 def _(original: Any, self: journal.Journal, kind: RecordKind, index: int, term: int, data: bytes = b"") -> Any:
-    """the vote is not in the record of the term that is synced"""
+    """a member's vote is missing from the journal record that it syncs for the term"""
     return original(self, kind, 0 if kind == RecordKind.VOTE else index, term, data)
 
 
-@mutant("reads at a deposed leader", Member, "confirmed_since", "library, no ReadIndex")
+@mutant("reads at a deposed leader", Member, "confirmed_since", "PySyncObj: no ReadIndex")
 def _(*_: Any) -> bool:
-    """a leader answers reads without confirming with a majority that it leads"""
+    """a leader answers reads without confirming with a majority that it is still the leader"""
     return True
 
 
@@ -168,7 +169,7 @@ def _(_: Any, self: Member) -> bool:
 
 @mutant("acks before the sync", Core, "step", "Raft, figure 2: respond after updating stable storage")
 def _(original: Any, self: Core, **given: Any) -> Ready:
-    """responses and votes are sent before what they promise is on the disk"""
+    """responses and votes are sent before the state that they promise is on disk"""
     ready: Ready = original(self, **given)
     return msgspec.structs.replace(ready, appends=[*ready.appends, *ready.messages], messages=[])
 
@@ -182,21 +183,23 @@ def _open_unsynced(disk: Disk, segment: segments.Segment) -> None:
     "trusts the page cache", segments, "_replace_by_copy", "'Can Applications Recover from fsync Failures?' (ATC 2020)"
 )
 def _(_: Any, disk: Disk, segment: segments.Segment, _room: int) -> bool:
-    """a restart considers everything that it reads synced"""
+    """after a restart, a member treats everything that it reads from the page cache as synced"""
     _open_unsynced(disk, segment)
     return True
 
 
-@mutant("ignores a failed sync", journal.Journal, "_write", "the same")
+@mutant(
+    "ignores a failed sync", journal.Journal, "_write", "'Can Applications Recover from fsync Failures?' (ATC 2020)"
+)
 def _(original: Any, self: journal.Journal, batch: Any) -> None:
-    """a write or fsync that fails counts as done"""
+    """a failed write or fsync is treated as successful"""
     with contextlib.suppress(OSError):
         original(self, batch)
 
 
 @mutant("leaves the torn tail", segments, "_replace_by_copy", "the journal's format")
 def _(original: Any, disk: Disk, segment: segments.Segment, room: int) -> bool:
-    """records are added after the torn end of a segment"""
+    """new records are appended after the torn end of a journal segment"""
     fd = disk.open(segment.path)
     used = len(disk.read(fd, disk.size(fd), 0).rstrip(b"\0"))
     disk.close(fd)
@@ -209,8 +212,8 @@ def _(original: Any, disk: Disk, segment: segments.Segment, room: int) -> bool:
     return True
 
 
-# Planted in the simulator's database: `metaraft.storage.database` keeps rows and applied index together by a
-# transaction of LMDB.
+# This mutant is planted in the simulator's database. In the product, `metaraft.storage.database` writes the rows and
+# the applied index in one LMDB transaction.
 @mutant("applies twice", Database, "__init__", "PySyncObj")
 def _(original: Any, self: Database, rows: Any, limits: Any) -> None:
     """after a restart the last applied entry is applied again"""
@@ -219,10 +222,11 @@ def _(original: Any, self: Database, rows: Any, limits: Any) -> None:
     original(self, rows, limits)
 
 
-# Planted in the simulator's database: `metaraft.server.member` syncs LMDB before it cuts the log.
+# This mutant is planted in the simulator's database. In the product, `metaraft.server.member` syncs LMDB before it
+# compacts the log.
 @mutant("cuts what no database holds", Database, "sync", "PySyncObj")
 def _(_: Any, self: Database) -> int:
-    """the log is cut up to what is applied, not up to what is durable"""
+    """the log is compacted up to the applied index, although the database is not yet durable up to there"""
     return self.applied
 
 
@@ -232,7 +236,8 @@ def _reset_anywhere(original: Any, self: journal.Journal, index: int, term: int)
     original(self, index, term)
 
 
-# The journal's own check must go too: with it a member that installs such a snapshot does not start, and loses nothing.
+# The mutant must also remove the journal's own check. With that check, a member that installs an outdated snapshot
+# refuses to start, and loses nothing.
 @mutant(
     "installs an older snapshot",
     install,
@@ -242,7 +247,7 @@ def _reset_anywhere(original: Any, self: journal.Journal, index: int, term: int)
     simulator=partial(simulate_scenario, "late snapshot"),
 )
 def _(*_: Any) -> None:
-    """a member installs a snapshot although its own log goes beyond it"""
+    """a member installs a snapshot although its own log is already ahead of the snapshot"""
 
 
 # ---- commands
@@ -250,12 +255,12 @@ def _(*_: Any) -> None:
 
 @mutant("forgets results", KeptResults, "keep", "Ongaro's dissertation, 6.3")
 def _(*_: Any) -> None:
-    """no result is kept, so a repeated command is executed again"""
+    """the results of commands are not stored, so a retried command is executed again"""
 
 
 @mutant("leader denies the uncertain", proposals.ProposalQueue, "lost", "PySyncObj")
 def _(_: Any, self: proposals.ProposalQueue, commit: int, leader: int | None) -> None:
-    """a deposed leader answers that commands in its log did not take effect"""
+    """a deposed leader reports that the uncommitted commands in its log did not take effect, although they still may"""
     waiting = [reply for *_, reply in self._waiting]
     self._waiting.clear()
     self._waiting_bytes = 0

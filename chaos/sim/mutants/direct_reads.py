@@ -1,4 +1,4 @@
-"""Mutants of the rules of direct reads (`metaraft.direct`), for the simulator of the metadata."""
+"""Mutants of the rules of direct reads (`metaraft.direct`). The Raft simulator must find them."""
 
 from functools import partial
 from typing import Any
@@ -34,7 +34,8 @@ def _note_when_executed(original: Any, self: Process, number: int) -> None:
     (Process, "_execute", _note_when_executed),
 )
 def _(*_: Any) -> None:
-    """a notice names a key only once the leader executes its write, which a follower may have applied before"""
+    """the leader's notice lists a key only once the leader executes its write, which a follower may have applied
+    earlier"""
 
 
 @mutant("reads unapplied keys directly", notices, "_may_lack", "direct reads, condition 3")
@@ -45,31 +46,32 @@ def _(*_: Any) -> bool:
 
 @mutant("names no keys for a bucket", Command, "changed_keys", "direct reads, condition 3")
 def _(*_: Any) -> tuple[str, ...]:
-    """a command other than the write of an object suspends no direct reads"""
+    """commands other than object writes do not suspend direct reads"""
     return ()
 
 
 @mutant("reads directly without a majority", notices, "confirmed_leader", "direct reads, condition 1")
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
-    """the notice of a leader counts without those of a majority"""
+    """a direct reader trusts the leader's notice without confirmation from a majority"""
     return original([notice and notice._replace(majority=1) for notice in found], key, not_before)
 
 
 @mutant("offers a database that lags", NoticeWriter, "encode", "direct reads, the notice")
 def _(original: Any, self: NoticeWriter, status: CoreStatus, _applied: int, *rest: Any, **named: Any) -> Any:
-    """a new leader's database is read before it has the entries of earlier terms"""
+    """a new leader's database is read before it has applied the entries of earlier terms"""
     return original(self, status, status.commit, *rest, **named)
 
 
 @mutant("trusts a follower that lags", UnappliedKeys, "after", "direct reads on several hosts")
 def _(_original: Any, self: UnappliedKeys, _index: int) -> int:
-    """the leader names the keys that its own database lacks, and not those that the follower's lacks"""
+    """the leader's notice lists the keys that its own database lacks, instead of the keys that the follower's database
+    lacks"""
     return self.keys
 
 
 @mutant("takes answers of any member", notices, "answers_hold", "direct reads without a database")
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
-    """the answer of a member counts although the notices confirm another one as the leader"""
+    """a direct reader accepts a member's answer although the notices confirm another member as the leader"""
     return original(found, key, not_before) or (found[0] and notices.leader_of_majority(found, not_before))
 
 
@@ -81,7 +83,7 @@ def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     simulator=partial(simulate_scenario, "stale reads"),
 )
 def _(original: Any, found: Any, key: str, not_before: float) -> Any:
-    """the answer of a member counts if its own notice says that it leads"""
+    """a direct reader accepts a member's answer merely because the member itself claims to be the leader"""
     return original([found[0] and found[0]._replace(majority=1)], key, not_before)
 
 
@@ -93,12 +95,13 @@ def _(original: Any, notice: Any, index: int) -> Any:
 
 @mutant("lists without a majority", notices, "read_index", "direct listings")
 def _(original: Any, found: Any, not_before: float) -> Any:
-    """the commit index of a leader counts without the notices of a majority"""
+    """a listing trusts the leader's commit index without confirmation from a majority"""
     return original([notice and notice._replace(majority=1) for notice in found], not_before)
 
 
-# Planted in the simulator's reader: `metaraft.direct.reader` polls its sockets.
+# This mutant is planted in the simulator's reader. In the product, `metaraft.direct.reader` detects an exited member by
+# polling its sockets.
 @mutant("trusts notices of the dead", DirectReader, "has_lost_a_member", "direct reads, condition 2")
 def _(*_: Any) -> bool:
-    """the notice of a process that has ended still counts"""
+    """a direct reader still trusts the notice of a member process that has exited"""
     return False

@@ -1,4 +1,4 @@
-"""Mutants of change feeds and their followers: see `chaos.sim.mutants`. The simulator of feeds must find them."""
+"""Mutants of change feeds and their consumers (see `chaos.sim.mutants`). The feed simulator must find them."""
 
 from functools import partial
 from typing import Any
@@ -16,34 +16,34 @@ _feed_mutant = partial(mutant, source="feeds: no change is lost", simulator=simu
 
 @_feed_mutant("removal not recorded", versions, "record_removed")
 def _(*_: Any) -> None:
-    """a version is deleted without a change in the feed"""
+    """a version is deleted without recording a change in the feed"""
 
 
 @_feed_mutant("new tags not recorded", objects, "record_changed")
 def _(*_: Any) -> None:
-    """the tags or the lock of a version change without a change in the feed"""
+    """the tags or the lock of a version change without recording a change in the feed"""
 
 
 @_feed_mutant("cursor passes a failing key", Window, "cursor")
 def _(original: Any, self: Any) -> int:
-    """the stored cursor is that of the last change read, so the next steward omits an unfinished one"""
+    """the stored cursor points at the last change that was read, so the next steward skips an undelivered change"""
     return max(original.fget(self), self._last.revision if self._last else 0)  # type: ignore[no-any-return]
 
 
 @_feed_mutant("failed change goes last", Window, "fail")
 def _(original: Any, self: Any, change: Any, now: float) -> None:
-    """a change that has failed is attempted again after the later ones of its key"""
+    """a change whose delivery failed is retried after the later changes of its key"""
     original(self, change, now)
     self._keys[change.key].rotate(-1)
 
 
 @_feed_mutant("silent gap", trimming, "restarted")
 def _(original: Any, subscription: Any, generation: int) -> Any:
-    """the cap moves a cursor, and the target learns nothing of it"""
+    """the feed's size limit moves a cursor forward, and the target is not told about the gap"""
     return original(replace(subscription, gap=None), generation)
 
 
 @_feed_mutant("trims what is undelivered", trimming, "_slowest")
 def _(original: Any, _subscriptions: Any) -> Any:
-    """changes are trimmed although a target that blocks still needs them"""
+    """changes are trimmed from the feed although a blocking target still needs them"""
     return original([])

@@ -1,4 +1,5 @@
-"""Mutants of the rules by which garbage collection keeps pace. The scenarios of `chaos.sim.garbage` must find them."""
+"""Mutants of the rules by which garbage collection keeps up with deletions. The scenarios of `chaos.sim.garbage` must
+find them."""
 
 from collections.abc import Callable
 from functools import partial
@@ -29,7 +30,7 @@ def _found_by(scenario: scenarios.Scenario, name: str, owner: Any, attribute: st
 
 @mutant("forgets the newest puts", Shard, "note", _SOURCE, simulator=_TWO_HOURS)
 def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
-    """after a million puts a daemon raises its floor to the newest revision"""
+    """after a million puts, a daemon forgets all acknowledgements and treats every chunk as recently written"""
     original(self, prefix, seen)
     if len(self.revisions) > 1_000_000 // SHARDS:
         self.drop_oldest(len(self.revisions))
@@ -37,13 +38,13 @@ def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
 
 @_found_by(scenarios.late_deletion, "forgets without a floor", Shard, "drop_oldest")
 def _(_: Any, self: Shard, count: int) -> None:
-    """a daemon drops old acknowledgements and does not raise its floor"""
+    """a daemon drops old acknowledgements without raising the revision that it assumes for unknown chunks"""
     self._remove(0, count)
 
 
 @_found_by(scenarios.late_deletion, "shares the last revision", Shard, "note")
 def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
-    """chunks with equal prefixes share the last revision, and not the higher one"""
+    """chunks with the same id prefix share the last acknowledged revision, instead of the highest"""
     if (index := self._index(prefix)) is not None:
         self._remove(index, index + 1)
     original(self, prefix, seen)
@@ -51,42 +52,42 @@ def _(original: Any, self: Shard, prefix: bytes, seen: int) -> None:
 
 @_found_by(scenarios.late_deletion, "drops a batch unchecked", chunks, "_drop_holders")
 def _(original: Any, counters: Any, space: int, dropped: Any, _horizon: int) -> Any:
-    """`DropGarbage` removes holders of a chunk that was referenced again"""
+    """`DropGarbage` removes disks from the metadata of a chunk that was referenced again"""
     return original(counters, space, dropped, None)
 
 
 @_found_by(scenarios.reuse_in_queue, "deletes under the newest horizon", garbage_queues, "next_batch")
 def _(original: Any, queue: Any) -> Any:
-    """a queued replica is deleted under a later horizon than it was marked with"""
+    """a queued replica is deleted with a later garbage collection horizon than it was marked with"""
     return max(mark.horizon for mark in queue.values()), original(queue)[1]
 
 
 @_found_by(scenarios.no_garbage, "sends the horizon only with garbage", garbage_collector, "send_horizon")
 async def _(*_: Any) -> None:
-    """a daemon without garbage never forgets"""
+    """a daemon that has no garbage never drops old acknowledgements from memory"""
 
 
 @_found_by(scenarios.pause, "sends no horizon in the pause", GarbageCollector, "step_in_pause")
 async def _(*_: Any) -> None:
-    """the daemons of a paused cluster never forget"""
+    """the daemons of a paused cluster never drop old acknowledgements from memory"""
 
 
 @_found_by(scenarios.long_marking, "holds the horizon while marking", MetaCalls, "commit")
 async def _(original: Any, self: MetaCalls, command: Any) -> Any:
-    """the horizon stands still during a large backlog"""
+    """the garbage collection horizon stops advancing during a large backlog"""
     only_raises = isinstance(command, MarkGarbage) and command.limit == 1
     return await original(self, msgspec.structs.replace(command, horizon=0) if only_raises else command)
 
 
 @_found_by(scenarios.slow_disk, "waits for the slowest disk", DeletionQueues, "needs_more")
 def _(original: Any, self: DeletionQueues, disks: set[bytes]) -> bool:
-    """marking waits until all disks need more"""
+    """the steward marks more garbage only when the deletion queues of all disks are running low"""
     return all(original(self, {disk_id}) for disk_id in disks)
 
 
 @_found_by(scenarios.slow_disk, "works in turns", GarbageCollector, "_run_period")
 async def _(original: Any, self: GarbageCollector, round_: Round, queues: DeletionQueues) -> bool:
-    """lowering references and marking wait until all deletions have ended"""
+    """lowering reference counts and marking garbage wait until all deletions have finished"""
     await original(self, round_, queues)
     await round_.wait_until(lambda: not round_.running)
     return True
@@ -94,18 +95,18 @@ async def _(original: Any, self: GarbageCollector, round_: Round, queues: Deleti
 
 @_found_by(scenarios.slow_disk, "forgets skipped replicas", DeletionQueues, "_skip")
 def _(*_: Any) -> None:
-    """garbage that did not fit into a queue is not marked again"""
+    """garbage that did not fit into a deletion queue is not marked again"""
 
 
 @_found_by(scenarios.backlog, "rests despite a backlog", Rest, "after")
 async def _(_: Any, _self: Rest, work_s: float) -> None:
-    """each rest takes three times as long as its step"""
+    """the collector always pauses three times as long as it worked, even with a backlog"""
     await trio.sleep(3 * work_s)
 
 
 @_found_by(scenarios.down_disk, "keeps no cursor", garbage_collector, "garbage_cursor")
 def _(*_: Any) -> bytes:
-    """each round marks the garbage of a disk that is down"""
+    """every round marks the garbage of a disk that is down again"""
     return b""
 
 
@@ -117,20 +118,20 @@ def _(_: Any, self: GarbageCollector, _queues: DeletionQueues) -> set[bytes]:
 
 @_found_by(scenarios.backup, "passes a backup's hold", GarbageCollector, "_holds")
 async def _(*_: Any) -> list[int]:
-    """the cursor passes the garbage that a backup holds"""
+    """the collector's cursor skips garbage that a running backup still holds"""
     return []
 
 
 @_found_by(scenarios.restart, "forgets refused deletions", Skipped, "note_kept")
 def _(*_: Any) -> None:
-    """a deletion that a daemon has refused is not repeated under a later horizon"""
+    """a deletion that a daemon has refused is never retried with a later horizon"""
 
 
 @_found_by(scenarios.late_acknowledgement, "never marks all garbage", GarbageCollector, "_maybe_mark_all")
 async def _(*_: Any) -> None:
-    """the cursor does not return to its start once an hour"""
+    """the collector's cursor does not return to the start once an hour"""
 
 
 @_found_by(scenarios.surplus, "forgets dropped replicas", OrphanSweep, "note_dropped")
 def _(*_: Any) -> None:
-    """the replicas that repair has dropped wait for a sweep"""
+    """replicas that repair has dropped are not deleted until the next sweep for orphans"""

@@ -1,5 +1,7 @@
-"""Mutants of the checks by which nothing expires early: see `chaos.sim.mutants`. The simulator of lifecycle must find
-them."""
+"""Mutants of the checks that keep lifecycle rules from expiring anything early (see `chaos.sim.mutants`).
+
+The lifecycle simulator must find them.
+"""
 
 from functools import partial
 from typing import Any
@@ -9,30 +11,30 @@ from chaos.sim.simulate_lifecycle import simulate
 from metaraft.protocol.clock import Clock
 from metaraft.state import lifecycle, versions
 
-_lifecycle_mutant = partial(mutant, source="lifecycle: never early", simulator=simulate)
+_lifecycle_mutant = partial(mutant, source="lifecycle: nothing expires early", simulator=simulate)
 
 
-@_lifecycle_mutant("expires by former rules", lifecycle, "_has_rules")
+@_lifecycle_mutant("expires by previous rules", lifecycle, "_has_rules")
 def _(_: Any, bucket: Any, _lifecycle: int) -> bool:
-    """an expiry is applied although the bucket has other rules by now"""
+    """an expiration is applied although the bucket's rules have changed since the scan"""
     return bool(bucket.lifecycle)
 
 
 @_lifecycle_mutant("expires by the steward's time", lifecycle, "_is_due")
 def _(*_: Any) -> bool:
-    """an expiry is applied although its time has not come"""
+    """an expiration is applied before it is due"""
     return True
 
 
-@_lifecycle_mutant("expires by former tags", lifecycle, "_has_tags")
+@_lifecycle_mutant("expires by previous tags", lifecycle, "_has_tags")
 def _(*_: Any) -> bool:
-    """a version expires although it has lost the tag of its rule"""
+    """a version expires although the tag that its rule requires has been removed"""
     return True
 
 
 @_lifecycle_mutant("expires what was overwritten", lifecycle, "_is_current")
 def _(*_: Any) -> bool:
-    """a new version is hidden because the one before it was due"""
+    """a new version gets a delete marker because the version before it was due to expire"""
     return True
 
 
@@ -44,7 +46,7 @@ def _(*_: Any) -> bool:
 
 @_lifecycle_mutant("keeps too few versions", lifecycle, "_has_newer")
 def _(*_: Any) -> bool:
-    """an old version is removed although newer ones were deleted"""
+    """an old version is removed although newer versions were deleted, so that too few are kept"""
     return True
 
 
@@ -56,7 +58,7 @@ def _(*_: Any) -> bool:
 
 @_lifecycle_mutant("expires under lock", versions, "protection")
 def _(*_: Any, **_named: Any) -> None:
-    """a version is removed although it was locked after the scan"""
+    """a version is removed although it was locked after the lifecycle scan"""
 
 
 @_lifecycle_mutant("believes the wall clock", Clock, "passed_ms")

@@ -1,4 +1,4 @@
-"""Mutants of the checks of object lock: see `chaos.sim.mutants`. The simulator of lifecycle must find them."""
+"""Mutants of the checks of object lock (see `chaos.sim.mutants`). The lifecycle simulator must find them."""
 
 from functools import partial
 from typing import Any
@@ -22,43 +22,43 @@ def _(original: Any, state: State, lock: Lock | None, *, bypass: bool) -> Any:
 
 @_lock_mutant("bypasses a hold", versions, "protection")
 def _(original: Any, state: State, lock: Lock | None, *, bypass: bool) -> Any:
-    """a bypass lifts a legal hold"""
+    """a governance bypass also overrides a legal hold"""
     return original(state, Lock(lock.retention) if lock and bypass else lock, bypass=bypass)
 
 
 @_lock_mutant("bypasses compliance", locks, "_binds")
 def _(original: Any, state: State, retention: Retention | None, *, bypass: bool) -> bool:
-    """a bypass overrides the mode COMPLIANCE"""
+    """a governance bypass also overrides COMPLIANCE mode"""
     return not bypass and bool(original(state, retention, bypass=False))
 
 
 @_lock_mutant("bypasses unasked", locks, "_binds")
 def _(original: Any, state: State, retention: Retention | None, **_named: Any) -> Any:
-    """the mode GOVERNANCE protects nothing"""
+    """GOVERNANCE mode is bypassed even if the request does not ask for it"""
     return original(state, retention, bypass=True)
 
 
 @_lock_mutant("ends retention by state time", locks, "_binds")
 def _(original: Any, state: State, retention: Retention | None, *, bypass: bool) -> Any:
-    """a retention ends by a clock that is ten years ahead"""
+    """a retention period ends early because the clock is ten years ahead"""
     return original(replace(state, clock=None), retention, bypass=bypass)
 
 
 @_lock_mutant("shortens a retention", locks, "_extends")
 def _(_: Any, old: Retention, new: Retention | None) -> bool:
-    """a retention gets an earlier end"""
+    """a retention period can be shortened"""
     return new is not None and new.mode == old.mode
 
 
 @_lock_mutant("changes the mode", locks, "_extends")
 def _(_: Any, old: Retention, new: Retention | None) -> bool:
-    """a retention gets the other mode without a bypass"""
+    """the mode of a retention can be changed without a governance bypass"""
     return new is not None and new.until_ms >= old.until_ms
 
 
 @_lock_mutant("removes a retention", locks, "_extends")
 def _(original: Any, old: Retention, new: Retention | None) -> bool:
-    """a retention is removed before its end"""
+    """a retention can be removed before it has expired"""
     return new is None or bool(original(old, new))
 
 
@@ -76,4 +76,4 @@ def _(_: Any, _state: State, _bucket: Any, asked: Lock | None) -> Lock | None:
 
 @_lock_mutant("suspends under lock", buckets, "fixed_versioning")
 def _(*_: Any) -> None:
-    """a bucket with object lock stops keeping versions"""
+    """versioning can be suspended on a bucket with object lock"""

@@ -1,4 +1,5 @@
-"""A mutant replaces an attribute of the product's code. It states what it breaks, and the source of the rule."""
+"""Defines and registers mutants. A mutant replaces an attribute of the product's code, and states what it breaks and
+the source of the rule."""
 
 import contextlib
 from collections.abc import Callable, Iterator
@@ -8,11 +9,12 @@ from unittest.mock import patch
 from chaos.sim.simulate import Outcome, simulate
 
 type Faulty = Callable[..., Any]
-"""Called in place of a function of the product: with the original function, then with the arguments."""
+"""A buggy replacement for a function of the product. It is called with the original function, followed by the
+arguments."""
 
 
 class Mutant(NamedTuple):
-    """One planted fault. It replaces `attribute` of `owner`."""
+    """A deliberately planted bug that a simulator must find. It replaces `attribute` of `owner` with `faulty`."""
 
     name: str
     breaks: str
@@ -21,13 +23,13 @@ class Mutant(NamedTuple):
     attribute: str
     faulty: Faulty
     also: tuple[tuple[Any, str, Faulty], ...] = ()
-    """Additional replacements, where more than one rule prevents the fault."""
+    """Additional (owner, attribute, replacement) patches, for a bug that more than one rule prevents."""
     simulate: Callable[[int], Outcome] = simulate
-    """The simulator that must find it."""
+    """The simulator that must find this mutant."""
 
     @contextlib.contextmanager
     def planted(self) -> Iterator[None]:
-        """Plant the fault for the duration of the context."""
+        """Patch the bug into the product for the duration of the context."""
         with contextlib.ExitStack() as stack:
             for owner, attribute, faulty in ((self.owner, self.attribute, self.faulty), *self.also):
                 stack.enter_context(patch.object(owner, attribute, _replacement(vars(owner)[attribute], faulty)))
@@ -52,7 +54,8 @@ def mutant(
     *also: tuple[Any, str, Faulty],
     simulator: Callable[[int], Outcome] = simulate,
 ) -> Callable[[Faulty], Faulty]:
-    """Register a function as a mutant. Its docstring states what the fault breaks."""
+    """Return a decorator that registers a function as a mutant. The function's docstring states what the mutant
+    breaks."""
 
     def register(faulty: Faulty) -> Faulty:
         assert faulty.__doc__ is not None

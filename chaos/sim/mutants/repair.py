@@ -1,4 +1,4 @@
-"""Mutants of the rules of repair: see `chaos.sim.mutants`. The simulator of lost disks must find them."""
+"""Mutants of the rules of repair (see `chaos.sim.mutants`). The simulator of lost disks must find them."""
 
 from functools import partial
 from typing import Any
@@ -19,80 +19,89 @@ from metaraft.protocol.scans import SliceScan
 
 _repair_mutant = partial(mutant, simulator=simulate)
 
-_ORDER = "repair: redundancy returns as soon as possible"
-_SLICES = "repair: all stewards work, and none loses work"
-_REPORTS = "repair: only a complete count ends it"
+_ORDER = "repair: redundancy is restored as soon as possible"
+_SLICES = "repair: all stewards share the work, and no progress is lost"
+_REPORTS = "repair: it is finished only after a complete replica scan"
 
 
 @_repair_mutant("counts before it copies", Reconciler, "_search_where_needed", _ORDER)
 async def _(*_: Any) -> None:
-    """the steward counts all chunks before the first copy"""
+    """the steward scans all chunks before it copies the first replica"""
 
 
 @_repair_mutant("ignores a second failure", Scanner, "_restore_urgent", _ORDER)
 async def _(*_: Any) -> None:
-    """chunks that lack two files wait for their turn"""
+    """chunks that lack two replicas or fragments are not repaired before the others"""
 
 
 @_repair_mutant("restores onto the replacement", replicas, "plan_spread", _ORDER)
 def _(*_: Any) -> None:
-    """one disk must write all files of a replaced disk before redundancy returns"""
+    """the replacement disk alone must write all lost replicas before redundancy is restored"""
 
 
-@_repair_mutant("stays on the other disks", Progress, "scan", "repair: files move to the replacement afterwards")
+@_repair_mutant(
+    "stays on the other disks", Progress, "scan", "repair: replicas move to the replacement disk afterwards"
+)
 async def _(original: Any, self: Progress, scan: Any, *more: Any) -> Any:
-    """no placement is computed although the disks have changed"""
+    """placement is not recomputed although the set of disks has changed"""
     return await original(self, replace(scan, places_all=False), *more)
 
 
-@_repair_mutant("copies under an old revision", Repair, "_refresh", "repair: a copy commits before the horizon passes")
+@_repair_mutant(
+    "copies under an old revision",
+    Repair,
+    "_refresh",
+    "repair: a copy commits before the garbage collection horizon passes it",
+)
 async def _(*_: Any) -> None:
-    """a batch that has waited keeps the revision of its start"""
+    """a repair batch that was delayed still uses the revision from when it started"""
 
 
-@_repair_mutant("has a ceiling for each steward", SharedPace, "wait", "repair: the ceiling holds for the whole cluster")
+@_repair_mutant(
+    "has a ceiling for each steward", SharedPace, "wait", "repair: the rate limit applies to the entire cluster"
+)
 async def _(_: Any, *arguments: Any) -> None:
-    """each steward repairs at the full rate"""
+    """each steward repairs at the full rate that is allowed for the cluster"""
     await Pace.wait(*arguments)
 
 
 @_repair_mutant("repairs alone", Progress, "_is_large", _SLICES)
 async def _(*_: Any) -> bool:
-    """the holder of the lease does all the work"""
+    """the steward that holds the lease does all the repair work alone"""
     return False
 
 
 @_repair_mutant("passes unfinished pages", Scanner, "_advance", _SLICES)
 async def _(original: Any, self: Scanner, part: Any, cursor: Any, _earlier: Any, passed: Any) -> None:
-    """a cursor passes a page whose copies are in progress"""
+    """the scan cursor advances past a page whose copies are still in progress"""
     await original(self, part, cursor, (), passed)
 
 
 @_repair_mutant("forgets the cursors", SharedScans, "_load", _SLICES)
 async def _(original: Any, self: SharedScans, scan: Any) -> Any:
-    """the next holder of a slice begins at its start"""
+    """a steward that takes over a slice of the scan starts it again from the beginning"""
     return [SliceScan(part.number, part.scan) for part in await original(self, scan)]
 
 
 @_repair_mutant("discards a search", Reconciler, "_search", _SLICES)
 async def _(original: Any, self: Reconciler, scan: Any, disks: Any) -> None:
-    """a second failure, or a new holder of the lease, starts the search from its beginning"""
+    """a second disk failure, or a new lease holder, restarts the search for lost replicas from the beginning"""
     await original(self, replace(scan, number=0), disks)
 
 
 @_repair_mutant("ends with the first slice", Progress, "_read_slices", _REPORTS)
 async def _(original: Any, self: Progress, number: int) -> Any:
-    """a scan counts as complete although some slices have not ended"""
+    """a replica scan counts as complete although some of its slices have not finished"""
     return (await original(self, number))[0], True
 
 
 @_repair_mutant("trusts a daemon that did not answer", Reconciler, "_missed", _REPORTS)
 def _(*_: Any) -> Any:
-    """a count is complete although a daemon did not answer in time"""
+    """a replica scan counts as complete although a daemon did not respond in time"""
     return ()
 
 
 @_repair_mutant("trusts the rows", Located, "is_sound", _REPORTS)
 def _(*_: Any) -> bool:
-    """a routine count overlooks a file that has vanished"""
+    """a routine replica scan trusts the metadata, and overlooks a file that has vanished"""
     return True

@@ -1,6 +1,6 @@
-"""Mutation test of the simulator: how many seeds it needs to find each planted fault, and which invariant shows it.
+"""Mutation test of the simulators: how many seeds they need to find each mutant, and which invariant reveals it.
 
-A simulator that finds no fault in the product proves something only if it finds faults that are planted there.
+A simulator that finds no bug in the product proves something only if it does find the bugs that are planted there.
 """
 
 import subprocess
@@ -31,13 +31,14 @@ from chaos.sim.mutants import (  # noqa: F401 - they register their mutants
 from chaos.sim.mutants.mutant import MUTANTS, Mutant
 
 SEEDS = 200
-"""Seeds within which each mutant must be found."""
+"""The number of seeds within which each mutant must be found."""
 
 _HOW_CHARACTERS = 160
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """The result for one mutant. `invariant` is the one that was violated, empty if none was in `tried` seeds."""
+    """The result of the search for one mutant. `invariant` is the violated invariant, or empty if none of the `tried`
+    seeds found the mutant."""
 
     mutant: str
     tried: int
@@ -50,7 +51,7 @@ _decode = msgspec.json.Decoder(Finding).decode
 
 
 def run(mutant: Mutant, seeds: Iterable[int]) -> Finding:
-    """Plant the fault, and run the seeds up to the first that violates an invariant."""
+    """Plant the mutant, run seeds until one violates an invariant, and return the result."""
     tried, seed = 0, -1
     with mutant.planted():
         for seed in seeds:
@@ -63,17 +64,18 @@ def run(mutant: Mutant, seeds: Iterable[int]) -> Finding:
 
 
 def named(names: Sequence[str]) -> list[Mutant]:
-    """The mutants with these names, or all. Raises KeyError."""
+    """Return the mutants with these names, or all mutants if `names` is empty. Raises KeyError for an unknown name."""
     known = {mutant.name: mutant for mutant in MUTANTS}
     return [known[name] for name in names] if names else list(MUTANTS)
 
 
 def side_by_side(names: Sequence[str], seeds: int, jobs: int) -> list[Finding]:
-    """Run many mutants in several processes, each with its own part of them."""
+    """Search for the named mutants in `jobs` parallel processes, and return the results in order."""
     names = [mutant.name for mutant in named(names)]
     command = [sys.executable, "-P", "-m", "chaos", "mutants", "--json", "--seeds", str(seeds)]
     running = [
-        subprocess.Popen([*command, *names[job::jobs]], stdout=subprocess.PIPE)  # noqa: S603 - this program
+        # Runs our own `chaos` package.
+        subprocess.Popen([*command, *names[job::jobs]], stdout=subprocess.PIPE)  # noqa: S603
         for job in range(min(jobs, len(names)))
     ]
     findings: dict[str, Finding] = {}
@@ -82,12 +84,12 @@ def side_by_side(names: Sequence[str], seeds: int, jobs: int) -> list[Finding]:
         findings.update((finding.mutant, finding) for finding in map(_decode, output.splitlines()))
     missing = [name for name in names if name not in findings]
     if missing:
-        raise RuntimeError(f"a process exited without a result for {missing}")
+        raise RuntimeError(f"a search process exited without a result for these mutants: {missing}")
     return [findings[name] for name in names]
 
 
 def table(findings: Iterable[Finding]) -> str:
-    """The results as a Markdown table."""
+    """Format the results as a Markdown table."""
     known = {mutant.name: mutant for mutant in MUTANTS}
     lines = ["| Mutant | What it breaks | Known from | Seeds needed | Seed | Found by |", "|---|---|---|---|---|---|"]
     for finding in findings:

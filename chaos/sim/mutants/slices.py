@@ -1,4 +1,5 @@
-"""Mutants of the rules of slices: see `chaos.sim.mutants`. The simulator of slices must find them."""
+"""Mutants of the rules by which stewards divide the keys into slices (see `chaos.sim.mutants`). The slice simulator
+must find them."""
 
 from dataclasses import replace
 from functools import partial
@@ -18,97 +19,102 @@ from metaraft.state import lease, replication, slices
 
 _slice_mutant = partial(mutant, simulator=simulate)
 
-_ALONE = "slices: one steward works on a key"
-_EPOCH = "slices: a former epoch has no effect"
+_ALONE = "slices: only one steward works on a key at a time"
+_EPOCH = "slices: a command with an old epoch has no effect"
 _FAIR = "slices: each running steward gets a fair share"
-_LEVEL = "slices: from level 4 on, the lease gives no slices"
+_LEVEL = "slices: from feature level 4 on, holding the lease does not grant any slices"
 
 
 @_slice_mutant("gives out held slices", slices, "_free", _ALONE)
 def _(original: Any, held: Any) -> Any:
-    """the slices of the first steward count as free"""
+    """the slices that the first steward holds are treated as free, and given to another steward"""
     return original(held[1:] or held)
 
 
 @_slice_mutant("ends a share early", slices, "is_current", _ALONE)
 def _(original: Any, counters: Any, renewed_ms: int) -> Any:
-    """a share is taken from a working steward that is late for one renewal"""
+    """a working steward loses its share of the slices when it is late for a single renewal"""
     return original(counters, renewed_ms - 6000)
 
 
 @_slice_mutant("changes a share during the work", steward_lease, "RenewShare", _ALONE)
 def _(original: Any, holder: str, lease_epoch: int, epoch: int, _is_working: bool) -> Any:
-    """a share changes before its steward has stopped"""
+    """a steward's share of the slices changes before the steward has stopped working on it"""
     return original(holder, lease_epoch, epoch, is_working=False)
 
 
 @_slice_mutant("hands over with requests in flight", StewardLease, "_work_on_share", _ALONE)
 def _(original: Any, holder: Any, run: Any, workers: Any) -> Any:
-    """a steward gives slices up without waiting for its responses"""
+    """a steward gives up slices without waiting for the responses to its pending requests"""
     return original(holder, run, [replace(worker, finish=trio.lowlevel.checkpoint) for worker in workers])
 
 
 @_slice_mutant("lists the keys of all slices", Share, "has_key", _ALONE)
 def _(*_: Any) -> bool:
-    """a steward also gets the keys of other shares"""
+    """a steward also gets the keys in the slices of other stewards"""
     return True
 
 
 @_slice_mutant("overlooks the holder of the lease", slices, "_awaits_lease_holder", _ALONE)
 def _(*_: Any) -> bool:
-    """slices are given out while a steward still works as it did below level 4"""
+    """slices are handed out while the lease holder still works on all keys, as it does below feature level 4"""
     return False
 
 
 @_slice_mutant("renews a share by its name", slices, "_is_named", _EPOCH)
 def _(_original: Any, one: Any, command: Any) -> Any:
-    """a late renewal, or a new process of the same name, changes a share"""
+    """a late renewal, or a new process with the same name, can change a steward's share of the slices"""
     return one.holder == command.holder
 
 
-@_slice_mutant("accepts a former share", slices, "_has_slices", _EPOCH)
+@_slice_mutant("accepts an expired share", slices, "_has_slices", _EPOCH)
 def _(_original: Any, _counters: Any, epoch: int) -> bool:
-    """the commands of a share that has ended are applied"""
+    """a steward's commands are applied although its share of the slices has expired"""
     return epoch > LEASE_EPOCH_MAX
 
 
 @_slice_mutant("keeps the share of a dead steward", slices, "is_current", _FAIR)
 def _(*_: Any) -> bool:
-    """a share never expires"""
+    """the slices of a dead steward never expire"""
     return True
 
 
 @_slice_mutant("gives no slices up", slices, "_fair_slices", _FAIR)
 def _(original: Any, held: Any, own: Any) -> Any:
-    """a steward keeps its slices when another one appears"""
+    """a steward keeps all its slices when another steward appears"""
     return original(held, own) | own.share.slices
 
 
 @_slice_mutant("accepts the lease for slices", slices, "_has_slices", _LEVEL)
 def _(original: Any, counters: Any, epoch: int) -> Any:
-    """the commands of a steward of an earlier release are applied"""
+    """the commands of a steward from an earlier release, which has no slices, are applied"""
     return original(counters, epoch) or epoch == lease.lease_of(counters).epoch
 
 
 @_slice_mutant("lists work for an earlier release", backlogs, "share_to_list", _LEVEL)
 def _(original: Any, rows: Any, epoch: int | None) -> Any:
-    """a steward of an earlier release gets the keys of all slices"""
+    """a steward from an earlier release gets the keys of all slices"""
     return original(rows, epoch or 0)
 
 
 @_slice_mutant("leaves the lease to an earlier release", lease, "_has_shares", _LEVEL)
 def _(*_: Any) -> bool:
-    """a steward without a share keeps the lease"""
+    """a steward from an earlier release, which has no share of the slices, keeps the lease"""
     return False
 
 
-@_slice_mutant("paces each steward alone", SharedPace, "wait", "slices: a rate holds for the cluster")
+@_slice_mutant("paces each steward alone", SharedPace, "wait", "slices: a rate limit applies to the entire cluster")
 def _(_original: Any, *arguments: Any) -> Any:
-    """each steward uses the whole rate"""
+    """each steward uses the full rate that is allowed for the cluster"""
     return Pace.wait(*arguments)
 
 
-@_slice_mutant("clears the errors of others", replication, "with_obstacle", "slices: each share has its own obstacle")
+@_slice_mutant(
+    "clears the errors of others",
+    replication,
+    "with_obstacle",
+    "slices: each steward's share records its own replication error",
+)
 def _(original: Any, counters: Any, obstacles: Any, epoch: int, text: str) -> Any:
-    """a steward that reaches a target clears the error of one that does not"""
+    """a steward that reaches a replication target clears the error of a steward that cannot reach it"""
     return original(counters, obstacles, epoch if text else 0, text)

@@ -17,39 +17,39 @@ _mutant = partial(mutant, source="slow syncs", simulator=simulate_slow_syncs)
 
 @_mutant("deposes a slow leader", Member, "_on_slow_sync")
 def _(original: Any, member: Member, node: Node, message: SlowSync) -> None:
-    """a follower does not wait for the sync of its leader"""
+    """a follower starts an election instead of waiting for its leader's slow disk sync"""
     if message.leader != node.id:
         original(member, node, message)
 
 
 @_mutant("gives up on slow followers", Member, "_on_slow_sync")
 def _(original: Any, member: Member, node: Node, message: SlowSync) -> None:
-    """a leader steps down while its followers sync"""
+    """a leader steps down while its followers are in a slow disk sync"""
     if member.state != LEADER:
         original(member, node, message)
 
 
 @_mutant("gives up on slow voters", Member, "_on_slow_sync")
 def _(original: Any, member: Member, node: Node, message: SlowSync) -> None:
-    """a member begins the next election while the others sync their votes"""
+    """a member starts the next election while the other members are still syncing their votes"""
     if message.leader is not None:
         original(member, node, message)
 
 
 @_mutant("blames others for its sync", Member, "postpone_timers")
 def _(_original: Any, _member: Member, _seconds: float) -> None:
-    """the timers of a member run while it waits for its own disk"""
+    """the timers of a member keep running while it waits for its own disk"""
 
 
 @_mutant("waits for a hanging disk", Core, "note_slow_sync")
 def _(original: Any, core: Core, _waited_s: float) -> Any:
-    """a leader whose disk hangs keeps its followers waiting"""
+    """a leader whose disk hangs keeps its followers waiting forever"""
     return original(core, 0.0)
 
 
 @_mutant("counts a running sync", Member, "_on_slow_sync")
 def _(original: Any, member: Member, node: Node, message: SlowSync) -> None:
-    """a leader takes a follower's sign of life for an acknowledgement"""
+    """a leader treats a follower's slow-sync heartbeat as an acknowledgement of its entries"""
     original(member, node, message)
     if member.state == LEADER:
         member.peers[node.id].match = member.peers[node.id].next - 1

@@ -1,4 +1,5 @@
-"""Mutants of the rules that protect stripes: see `chaos.sim.mutants`. The simulator of the data path must find them."""
+"""Mutants of the rules that protect erasure-coded stripes (see `chaos.sim.mutants`). The chunk simulator must find
+them."""
 
 from functools import partial
 from typing import Any
@@ -16,12 +17,12 @@ from metaraft.state import chunks
 
 _stripe_mutant = partial(mutant, simulator=partial(simulate, operations=OPERATIONS, coded=True))
 
-_ZONES = "zones: a stripe survives the loss of any one"
+_ZONES = "zones: a stripe survives the loss of any one zone"
 
 
 @_stripe_mutant("counts fragments", Zones, "worst_loss", _ZONES)
 def _(original: Any, self: Zones, holders: Any) -> Any:
-    """the writer and the state machine accept k + 1 fragments, in whichever zones"""
+    """the writer and the state machine accept k + 1 fragments, regardless of their zones"""
     return original(self, holders)[0], sum(bool(self.by_disk.keys() & disks) for disks in holders) - 1
 
 
@@ -31,24 +32,29 @@ def _drop_any(_: Any, _counters: Any, _space: int, _scheme: Any, chunk: Any, rep
 
 @_stripe_mutant("drops doubled fragments", stripe_plan, "_kept", _ZONES, (chunks, "_is_surplus", _drop_any))
 def _(_: Any, _scheme: Any, counting: Any, order: Any, _zones: Zones) -> Any:
-    """the steward and the state machine keep one file of each fragment, in whichever zones"""
+    """the steward and the state machine keep one copy of each fragment, regardless of zones"""
     return [{disk_id} for _, disk_id in sorted(assign(counting, order).items())]
 
 
-@_stripe_mutant("drops unverified fragments", repair.Repair, "verify", "repair: a file is dropped for a good one")
+@_stripe_mutant(
+    "drops unverified fragments",
+    repair.Repair,
+    "verify",
+    "repair: a surplus fragment is dropped only if an intact one remains",
+)
 async def _(*_: Any) -> bool:
-    """a surplus fragment is dropped without verifying the one that stays"""
+    """a surplus copy of a fragment is dropped without verifying the remaining copy"""
     return True
 
 
-@_stripe_mutant("decodes nothing", repair, "decode_fragments", "repair: lost fragments are made again")
+@_stripe_mutant("decodes nothing", repair, "decode_fragments", "repair: lost fragments are rebuilt")
 async def _(*_: Any) -> Any:
-    """the steward only copies fragments"""
+    """the steward only copies existing fragments, and never rebuilds lost ones"""
     return {}
 
 
 @_stripe_mutant("sweeps fragments", dispatch, "decode_chunk", "garbage collection")
 def _(original: Any, row: bytes) -> Any:
-    """the search for orphans overlooks the rows of fragments"""
+    """the sweep for orphans ignores the metadata of fragments, and so deletes them"""
     chunk = original(row)
     return msgspec.structs.replace(chunk, holders=(), count=0) if chunk.stripe else chunk

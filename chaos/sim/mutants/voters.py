@@ -20,7 +20,7 @@ _voter_mutant = partial(mutant, simulator=simulate)
 
 @_voter_mutant("keeps the first majority", Elector, "_membership_changed", "Ongaro's dissertation, 4.1")
 def _(original: Any, self: Elector) -> None:
-    """commits need as many voters as when the process started"""
+    """a commit needs only the majority that applied when the process started"""
     first = getattr(self, "majority", None)
     original(self)
     self.majority = min(first or self.majority, self.majority)
@@ -28,16 +28,16 @@ def _(original: Any, self: Elector) -> None:
 
 @_voter_mutant("elects by the first members", Elector, "_membership_changed", "PySyncObj")
 def _(original: Any, self: Elector) -> None:
-    """the library counts votes against the nodes that it started with"""
+    """PySyncObj counts votes against the membership that it started with"""
     first = self._SyncObj__otherNodes if hasattr(self, "majority") else None
     original(self)
-    if first:  # without nodes the library would read the journal, which the adapter does not allow
+    if first:  # with no nodes, PySyncObj would read the journal, which the adapter does not allow
         self._SyncObj__otherNodes = first
 
 
 @_voter_mutant("counts joining members", Elector, "_membership_changed", "Ongaro's dissertation, 4.2.1")
 def _(original: Any, self: Elector) -> None:
-    """acknowledgements and votes of a joining member count"""
+    """the acknowledgements and votes of a member that is still joining are counted"""
     original(self)
     self._voters = dict(self.peers)
 
@@ -48,7 +48,8 @@ def _forget_when_appended(original: Any, self: MembershipChanges, *arguments: An
         self._end()
 
 
-# The two checks that a change can be committed must go too: with them a leader that is cut off appends no second one.
+# The mutant must also remove the two checks that a membership change can be committed. With them, a leader that is cut
+# off never appends a second change.
 @_voter_mutant(
     "changes members twice at once",
     core,
@@ -58,13 +59,13 @@ def _forget_when_appended(original: Any, self: MembershipChanges, *arguments: An
     (Core, "majority_responded_after", lambda *_: True),
 )
 def _(original: Any, membership: Membership, change: Change, progress: LeaderProgress) -> Any:
-    """a leader appends a change before the previous one is committed"""
+    """a leader appends a membership change before the previous change is committed"""
     matches = dict.fromkeys(membership.assignments, progress.last_index)
     return original(membership, change, replace(progress, commit=progress.last_index, matches=matches))
 
 
 @_voter_mutant("ignores unknown members", Member, "receive", "Ongaro's dissertation, 4.1")
 def _(original: Any, self: Member, slot: int, incarnation: str, message: Message) -> None:
-    """a member does not respond to a slot that its own log lacks"""
+    """a member ignores messages from a member that its own log does not list yet"""
     if slot in self.membership.assignments:
         original(self, slot, incarnation, message)

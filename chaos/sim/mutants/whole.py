@@ -1,4 +1,5 @@
-"""Mutants of code that only the simulator of the whole product runs. Each names the choices that its seeds have."""
+"""Mutants of code that only the whole-product simulator runs. Each mutant specifies the choices (layout and faults)
+that its seeds must use."""
 
 import copy
 import time
@@ -47,7 +48,7 @@ def _mutant(name: str, owner: Any, attribute: str, source: str, choices: str) ->
 
 
 def _leaving_out(call: str, original: Any, self: Any, *arguments: Any) -> Any:
-    """Run a method of an object whose disk ignores one call from now on."""
+    """Call the method `original` of an object after patching its disk to permanently ignore the operation `call`."""
     self._disk = copy.copy(self._disk)
     setattr(self._disk, call, lambda *_: None)
     return original(self, *arguments)
@@ -55,14 +56,14 @@ def _leaving_out(call: str, original: Any, self: Any, *arguments: Any) -> Any:
 
 @_mutant("acks a pack before its sync", PackWriter, "_write", "packs", "one-folder power-cut")
 def _(original: Any, self: PackWriter, *arguments: Any) -> None:
-    """a batch of records is synced only when the next batch is written"""
+    """a batch of pack records is synced only when the next batch is written"""
     self._folder.disk.fdatasync(self._fd)
     _leaving_out("fdatasync", original, self, *arguments)
 
 
 @_mutant("votes before its sync", ReadyLoop, "_begin_step", "Raft, figure 2", "four-drives cut-after-vote")
 def _(original: Any, self: ReadyLoop, inbox: Any) -> Any:
-    """the member's loop sends a vote before the journal has it"""
+    """a member sends a vote before the vote is synced to its journal"""
     ready = original(self, inbox)
     for slot, message in ready.messages:
         if isinstance(message, VoteResponse):
@@ -72,13 +73,13 @@ def _(original: Any, self: ReadyLoop, inbox: Any) -> Any:
 
 @_mutant("removes a pack too early", Compaction, "_copy_some", "packs", "one-folder cut-after-removal")
 def _(original: Any, self: Compaction, job: Any, *, is_low: bool) -> None:
-    """a compaction removes its source before the copies are durable"""
+    """a pack compaction removes the source pack before the copied records are durable"""
     packs = self._packs
 
     def append(chunks: Any) -> None:
         if (
             sum(record.size for record in job.records if record not in job.deleted) < compaction.STEP_BYTES
-        ):  # the only step
+        ):  # the compaction finishes in this single step
             self._folder.layout.pack(job.pack.id).unlink()
             self._folder.disk.sync_directory(self._folder.layout.packs)
         packs.writer.append(chunks)
@@ -91,25 +92,25 @@ def _(original: Any, self: Compaction, job: Any, *, is_low: bool) -> None:
 
 @_mutant("deletes beyond the horizon", Store, "delete", "garbage collection", "one-folder late-deletion")
 def _(original: Any, self: Store, names: Any, _horizon: int) -> Any:
-    """the chunk store deletes a chunk that was stored again after the horizon"""
+    """the chunk store deletes a chunk that was stored again after the garbage collection horizon"""
     return original(self, names, 1 << 62)
 
 
 @_mutant("does not sync a pack's name", PackWriter, "_pack_for", "packs", "one-folder power-cut")
 def _(*arguments: Any) -> Any:
-    """records are acknowledged in a new pack whose folder is not synced"""
+    """records are acknowledged in a new pack whose directory has not been synced"""
     return _leaving_out("sync_directory", *arguments)
 
 
 @_mutant("does not sync a chunk's file", FileWriter, "sync", "chunk store", "one-folder power-cut")
 def _(*arguments: Any) -> Any:
-    """a large chunk gets its name before its bytes are durable"""
+    """a large chunk's file gets its final name before its data is durable"""
     return _leaving_out("fdatasync", *arguments)
 
 
 @_mutant("syncs one file of a group", Store, "_finish_files", "chunk store", "one-folder power-cut large")
 def _(original: Any, self: Store, writers: Any, seen: int) -> Any:
-    """the sync of the first file of a group is taken to cover the other files"""
+    """only the first file in a group of chunk files is synced"""
     for writer in writers[1:]:
         _leaving_out("fdatasync", ignore, writer)
     return original(self, writers, seen)
@@ -117,19 +118,19 @@ def _(original: Any, self: Store, writers: Any, seen: int) -> Any:
 
 @_mutant("does not sync a chunk's name", GroupFsync, "sync", "chunk store", "one-folder power-cut")
 def _(*_: Any) -> None:
-    """a large chunk is acknowledged before its folder is synced"""
+    """a large chunk is acknowledged before its directory is synced"""
 
 
 @_mutant("does not sync the journal", Journal, "sync", "Raft, figure 2", "one-folder power-cut")
 def _(original: Any, self: Journal) -> None:
-    """a command is answered while its entry is only in the page cache"""
+    """a command is acknowledged while its log entry is only in the page cache"""
     with patch.object(self._disk, "fdatasync"):
         original(self)
 
 
 @_mutant("repeats a failed sync", Disk, "fdatasync", "fsync failures (ATC 2020)", "one-folder failed-sync")
 def _(original: Any, self: Disk, fd: int) -> None:
-    """a second sync succeeds, but does not store what the first has lost"""
+    """a failed sync is retried, and the retry succeeds without storing the data that the first sync lost"""
     try:
         original(self, fd)
     except OSError:
@@ -138,19 +139,20 @@ def _(original: Any, self: Disk, fd: int) -> None:
 
 @_mutant("does not sync a backup", stores, "sync_directory", "backups", "one-folder backup")
 def _(*_: Any) -> None:
-    """a backup is called good before the names of its files are durable"""
+    """a backup is reported as successful before its directory entries are durable"""
 
 
 @_mutant("lets a mirror fall behind", Writer, "_take", "mirrors", "one-folder recovery")
 def _(original: Any, self: Writer, commit: int) -> None:
-    """a mirror lacks the last hundred entries"""
+    """a metadata mirror lacks the last hundred log entries"""
     original(self, max(self._taken, commit - 100))
 
 
 @_mutant("founds a second cluster", newcomer, "why_not_founder", "autojoin", "three-hosts emptied")
 def _(original: Any, own: Any, others: Any, silent: Any) -> Any:
-    """a host that returns empty takes the silence of all others for proof that there is no cluster"""
-    return original(own, others, silent) if others or time.time() < EPOCH_S + 5 else None  # the first start is spared
+    """a host that comes back empty founds a new cluster because no other host responds"""
+    # The first start of the cluster is not affected.
+    return original(own, others, silent) if others or time.time() < EPOCH_S + 5 else None
 
 
 @_mutant("takes any record for a valid replica", Store, "_has_verified", "packs", "four-drives flipped-bits")
@@ -161,7 +163,7 @@ def _(original: Any, self: Store, name: Name, seen: int) -> Any:
 
 @_mutant("lists without waiting", reader, "has_applied", "direct listings", "three-hosts cold-pages")
 def _(*_: Any) -> bool:
-    """an API process lists the database of its host before that has applied the read index"""
+    """an API process lists from the database on its host before the database has applied the read index"""
     return True
 
 
@@ -186,35 +188,37 @@ async def _(original: Any, self: StripeReader, window: Window, index: int, at: i
 
 @_mutant("judges a mirror's backlog by its last entry", Writer, "_take", "mirrors", "one-folder recovery")
 def _(original: Any, self: Writer, commit: int) -> Any:
-    """changes that a routine entry follows stay in memory, while the mirror is reported as current"""
+    """a mirror keeps changes only in memory if a routine log entry follows them, and is still reported as current"""
     original(self, commit)
     self._effect = effect_of(self._pending[-1].data)
 
 
 @_mutant("backs up only the first scheme", saved, "chunk_schemes", "backups", "four-drives coded backup")
 def _(original: Any, *arguments: Any) -> Any:
-    """a backup reports no loss, and lacks the chunks of all schemes but one"""
+    """a backup saves only the chunks of one storage scheme, and reports no loss"""
     return list(original(*arguments))[:1]
 
 
-@_mutant("takes a whole chunk for a short one", OrphanSweep, "_short", "garbage", "four-drives absent-disk")
+@_mutant(
+    "mistakes a healthy chunk for an under-replicated one", OrphanSweep, "_short", "garbage", "four-drives absent-disk"
+)
 async def _(original: Any, self: OrphanSweep, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> Any:
-    """the sweep compares with <= in place of <, so it never frees a surplus replica of a referenced chunk"""
+    """the orphan sweep compares with <= instead of <, so it never frees a surplus replica of a referenced chunk"""
     return await original(self, {chunk_id: (copies + 1, holders) for chunk_id, (copies, holders) in needed.items()})
 
 
 @_mutant("takes a fork's folder for its own", forks, "knows", "forks", "four-drives forked-copy rotated-key encrypted")
 def _(*_: Any) -> bool:
-    """the folder with the latest time decides the keys of a server, also if it is from a copy that has run"""
+    """a server takes its keys from the newest folder, even if that folder is from a forked copy of the cluster"""
     return True
 
 
 @_mutant("lets a fork take part in Raft", PeerHistories, "_contradicts", "forks", "three-hosts forked-copy")
 def _(*_: Any) -> bool:
-    """a member exchanges votes and entries with one from a copy that has run"""
+    """a member exchanges votes and entries with a member of a forked copy of the cluster"""
     return False
 
 
 @_mutant("believes a damaged page", Gaps, "verify", "corruption", "one-folder damaged-page")
 def _(*_: Any) -> None:
-    """a read does not verify the pages between two rows, so a row beyond a damaged count seems to be absent"""
+    """a read does not verify the database pages between two rows, so a corrupt row count makes a row seem absent"""

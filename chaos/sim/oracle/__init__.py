@@ -1,1 +1,1 @@
-"""Invariants and the reference model."""
+"""The invariants of the Raft simulator, and the reference model against which it checks results."""

@@ -1,16 +1,17 @@
-"""Invariants of the whole cluster, checked at every step with a view of all members at once.
+"""Invariants of the entire cluster, checked at every step with a view of all members at once.
 
-* Election safety: at most one leader in a term. Log matching: entries with the same index and term are equal, and so
-  are those before them. Leader completeness: a leader has everything that was committed in earlier terms. State machine
-  safety: no two members execute different entries at one index, or get other results or another set hash there. (Ongaro
-  and Ousterhout, 2014, figure 3.)
-* A majority voted for each leader. What a leader counts as replicated is on its follower's disk; what it calls
-  committed is on the disks of a majority. What a member's messages promised outlives its crashes.
-* Each command takes effect once, at one place in the log, and its result is the model's at that place. A client that
-  got a result got that one; a client that got an error other than 'outcome unknown' sees its command never take effect.
-* A read returns the model's answer at some index: not before any index that the end of an earlier call showed, and not
-  beyond what is committed. The lowest such index is taken, which restricts later reads the least, so no other choice
-  needs to be tried.
+* Election safety: there is at most one leader in a term. Log matching: entries with the same index and term are equal,
+  and so are all entries before them. Leader completeness: a leader has everything that was committed in earlier terms.
+  State machine safety: no two members execute different entries at one index, or get different results or a different
+  checksum of all rows (set hash) there. (Ongaro and Ousterhout, 2014, figure 3.)
+* A majority voted for each leader. An entry that a leader counts as replicated is on the follower's disk, and an entry
+  that it reports as committed is on the disks of a majority. What a member's messages promised survives its crashes.
+* Each command takes effect once, at one index of the log, and its result equals the model's result at that index. A
+  client that received a result received this result. If a client received an error other than 'outcome unknown', its
+  command never takes effect.
+* A read returns the model's answer at some index. That index is not below any index that an earlier, finished call has
+  observed, and not above the commit index. The checker picks the lowest such index, which restricts later reads the
+  least, so no other choice needs to be tried.
 """
 
 from collections import Counter
@@ -36,7 +37,7 @@ _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result
 
 
 class Violation(Exception):
-    """An invariant was violated."""
+    """Raised when a simulation violates an invariant."""
 
     def __init__(self, invariant: str, what: str) -> None:
         super().__init__(f"{invariant}: {what}")
@@ -49,23 +50,24 @@ def _is_majority(slots: set[int], membership: Membership) -> bool:
 
 
 class InvariantChecker:
-    """The state of all members as far as it is known, and the checks on it."""
+    """Tracks the logs, votes and results of all simulated members, and raises Violation when they break an invariant of
+    Raft or linearizability."""
 
     def __init__(self, slots: Sequence[int], membership: Membership) -> None:
         self.twins = {slot: Twin() for slot in slots}
         self.counts: Counter[str] = Counter()
-        self.committed: list[Entry] = [Entry(1, 0, b"")]  # entry 1 is at place 0
+        self.committed: list[Entry] = [Entry(1, 0, b"")]  # log entry 1 is at list position 0
         self.seen_index = 1
-        """The highest index that the end of some call has shown to a client."""
+        """The highest log index whose effect a client has observed in a finished call."""
         self.applied_index = 1
-        """The highest index that some member has applied."""
+        """The highest log index that any member has applied."""
         self.membership = membership
         """The committed membership."""
-        self._in_force = dict.fromkeys(slots, membership)  # after the last step of each member
+        self._in_force = dict.fromkeys(slots, membership)  # the membership that each member used after its last step
         self._alone = len(slots) == 1
         self._leaders: dict[int, tuple[int, int]] = {}
         self._entries: dict[tuple[int, int], tuple[bytes, int | None]] = {}
-        self._committed_in: list[int] = [0]  # the term of the leader that committed each
+        self._committed_in: list[int] = [0]  # for each committed entry, the term of the leader that committed it
         self._votes: dict[tuple[int, int], int] = {}
         self._hashes: dict[int, int] = {}
         self._expected: dict[int, list[tuple[bytes, Result]]] = {}
@@ -78,15 +80,20 @@ class InvariantChecker:
     # ---- logs and elections
 
     def added(self, entry: Entry, prev_term: int | None) -> None:
-        """A member added an entry. (A single member may add another one after a crash: nobody has seen the first.)"""
+        """Check log matching for an entry that a member has added to its log.
+
+        A single-member cluster is exempt: after a crash it may add a different entry at the same index, because no
+        other member has seen the first.
+        """
         if self._alone:
             return
         known = self._entries.setdefault((entry.index, entry.term), (entry.data, prev_term))
         if known != (entry.data, prev_term):
-            raise Violation("log matching", f"entry {entry.index} of term {entry.term} differs between members")
+            raise Violation("log matching", f"log entry {entry.index} of term {entry.term} differs between members")
 
     def opened(self, slot: int, journal: WatchedJournal) -> None:
-        """A member opened its journal: everything synced is there, and nothing that was never written."""
+        """Check that a journal that a member has just opened contains everything that was synced, and nothing that was
+        never written."""
         difference = self.twins[slot].difference(journal)
         if difference is not None:
             raise Violation("durability", f"S{slot}: {difference}")
@@ -94,7 +101,7 @@ class InvariantChecker:
             self.added(journal.entry(index), journal.term_at(index - 1))
 
     def sent(self, slot: int, to: int, message: Message) -> None:
-        """A member sent a message: it votes for one candidate in a term."""
+        """Check a message that a member has sent: a member may vote for only one candidate in a term."""
         match message:
             case RequestVote():
                 voted = slot
@@ -104,24 +111,29 @@ class InvariantChecker:
                 return
         known = self._votes.setdefault((slot, message.term), voted)
         if known != voted:
-            raise Violation("election safety", f"S{slot} voted for S{known} and S{voted} in term {message.term}")
+            raise Violation("election safety", f"S{slot} voted for both S{known} and S{voted} in term {message.term}")
 
     def stepped(self, slot: int, pid: int, status: CoreStatus, journal: WatchedJournal) -> None:
-        """A member made a step of the Ready loop."""
+        """Check a member's leadership and its new commits after a step of its Ready loop."""
         before, self._in_force[slot] = self._in_force[slot], status.membership
         is_unsynced = self.twins[slot].term != status.term and _is_majority({slot}, status.membership)
         if status.state == "leader" and not is_unsynced:
             self._check_leader(slot, pid, status.term, journal, before)
             self._check_matches(slot, status, journal)
         for index in range(len(self.committed) + 1, status.commit + 1):
-            self._commit(journal.entry(index), status.term, before)  # a step commits before it changes members
+            # Uses the old membership, because a step commits before it changes members.
+            self._commit(journal.entry(index), status.term, before)
 
     def _check_matches(self, slot: int, status: CoreStatus, journal: WatchedJournal) -> None:
-        """What a leader counts as replicated is on the disks of the members that know of no newer term."""
+        """Check that each entry that a leader counts as replicated is on the follower's disk, unless the follower has a
+        newer term."""
         for other, index in status.match.items():
             twin, term = self.twins[other], journal.term_at(index)
             if index and term is not None and twin.term <= status.term and not twin.holds(index, term):
-                raise Violation("log matching", f"S{slot} counts entry {index} as on S{other}, which does not have it")
+                raise Violation(
+                    "log matching",
+                    f"leader S{slot} counts entry {index} as replicated to S{other}, which does not have it on disk",
+                )
 
     def _check_leader(self, slot: int, pid: int, term: int, journal: WatchedJournal, membership: Membership) -> None:
         known = self._leaders.get(term)
@@ -130,20 +142,28 @@ class InvariantChecker:
             self.counts["elections"] += 1
             voters = {slot, *(voter for (voter, of), voted in self._votes.items() if of == term and voted == slot)}
             if not _is_majority(voters, membership):
-                raise Violation("election safety", f"S{slot} leads term {term} with votes of {sorted(voters)} only")
+                raise Violation(
+                    "election safety",
+                    f"S{slot} became the leader of term {term} with only the votes of {sorted(voters)}",
+                )
             for index in range(journal.first_index, len(self.committed) + 1):
                 here = journal.term_at(index)
                 if self._committed_in[index - 1] < term and here != self.committed[index - 1].term:
-                    raise Violation("leader completeness", f"S{slot} leads term {term} without the entry {index}")
+                    raise Violation(
+                        "leader completeness",
+                        f"S{slot} became the leader of term {term} although it lacks the committed entry {index}",
+                    )
         elif known != (slot, pid):
             raise Violation("election safety", f"S{known[0]} and S{slot} both led term {term}")
 
     def _commit(self, entry: Entry, term: int, membership: Membership) -> None:
-        """A leader committed an index that no leader had committed before."""
+        """Check that a newly committed entry is on the disks of a majority, and execute it on the model."""
         assert entry.index == len(self.committed) + 1
         holders = [slot for slot, twin in self.twins.items() if twin.holds(entry.index, entry.term)]
         if not _is_majority({*holders}, membership):
-            raise Violation("durability", f"entry {entry.index} is committed, but only on the disks of {holders}")
+            raise Violation(
+                "durability", f"entry {entry.index} is committed, but is only on the disks of members {holders}"
+            )
         self.committed.append(entry)
         self._committed_in.append(term)
         if entry.data[:1] == CHANGE:
@@ -155,7 +175,7 @@ class InvariantChecker:
     # ---- execution
 
     def _execute_on_model(self, entry: Entry) -> None:
-        """Compute the results of the entry with the model."""
+        """Compute the expected results of a log entry with the reference model."""
         if not is_batch(entry.data):
             return
         model = self._models[-1][1].copy()
@@ -168,58 +188,78 @@ class InvariantChecker:
             expected.append((envelope.key, result))
             if not (isinstance(result, Failed) and result.code == "TooLate"):
                 if envelope.key in self._denied:
-                    raise Violation("outcomes", f"entry {entry.index} has a command that a client was told had failed")
+                    raise Violation(
+                        "outcomes", f"entry {entry.index} contains a command that was reported to its client as failed"
+                    )
                 self._places.setdefault(envelope.key, entry.index)
         model.end()
         self._expected[entry.index] = expected
         self._models.append((entry.index, model))
 
     def executed(self, slot: int, entries: Sequence[Entry], results: Sequence[Sequence[bytes]]) -> None:
-        """A member executed entries."""
+        """Check that the entries that a member has executed are the committed ones, and that their results are
+        correct."""
         for entry, encoded in zip(entries, results, strict=True):
             if entry.index > len(self.committed) or self.committed[entry.index - 1] != entry:
-                raise Violation("state machine safety", f"S{slot} executes another entry {entry.index}")
+                raise Violation(
+                    "state machine safety",
+                    f"S{slot} executed an entry at index {entry.index} that is not the committed entry",
+                )
             found, known = list(encoded), self._results.get(entry.index)
             if known is None:
                 self._compare(slot, entry.index, found)
             elif known != found:
-                raise Violation("state machine safety", f"S{slot} has different results for entry {entry.index}")
+                raise Violation(
+                    "state machine safety",
+                    f"S{slot} computed different results for entry {entry.index} than another member",
+                )
 
     def _compare(self, slot: int, index: int, found: list[bytes]) -> None:
-        """Compare the first results of an entry with the model's."""
+        """Compare the results from the first execution of an entry with the results of the model."""
         expected = self._expected.pop(index, [])
         for (key, mine), encoded in zip(expected, found, strict=True):
             theirs = _decode_result.decode(encoded)
             if not same(mine, theirs):
-                raise Violation("exactly once", f"S{slot} has {theirs} for entry {index}; the model has {mine}")
+                raise Violation(
+                    "exactly once", f"S{slot} computed {theirs} for entry {index}, but the model expects {mine}"
+                )
             self._given.setdefault(key, {}).setdefault(encoded, index)
         self._results[index] = found
 
     def applied(self, slot: int, index: int, set_hash: int) -> None:
-        """A member committed a transaction."""
+        """Check that a member's rows after a database commit equal the rows of every other member at the same index."""
         self.applied_index = max(self.applied_index, index)
         if self._hashes.setdefault(index, set_hash) != set_hash:
-            raise Violation("state machine safety", f"S{slot} has other rows at entry {index} than another member")
+            raise Violation(
+                "state machine safety", f"S{slot} has different rows than another member after entry {index}"
+            )
 
     # ---- responses to clients
 
     def acknowledged(self, key: bytes, result: bytes) -> None:
-        """A client got the result of its command."""
+        """Check that the result that a client received is a result that its command really had."""
         given = self._given.get(key, {})
         if result not in given:
             got, results = _decode_result.decode(result), [_decode_result.decode(one) for one in given]
-            raise Violation("outcomes", f"a client got {got}; the results of its command are {results}")
+            raise Violation("outcomes", f"a client received {got}, but the actual results of its command are {results}")
         self.seen_index = max(self.seen_index, given[result])
         self.counts["acknowledged commands"] += 1
 
     def denied(self, key: bytes) -> None:
-        """A client was told that its command did not take effect, so it never must."""
+        """Record that a client was told that its command did not take effect, and check that it has not.
+
+        The command must never take effect later either.
+        """
         if key in self._places:
-            raise Violation("outcomes", f"a client was told that its command failed; entry {self._places[key]} has it")
+            raise Violation(
+                "outcomes",
+                f"a client was told that its command failed, but entry {self._places[key]} contains the command",
+            )
         self._denied.add(key)
 
     def read(self, query: AnyQuery, answer: QueryResult | Failed, must_see: int, counted_as: str = "reads") -> None:
-        """A read got its response. `must_see` was the highest index seen when it began."""
+        """Check that the answer to a read is linearizable. `must_see` is the highest index that any client had observed
+        when the read began."""
         models = self._models
         first = len(models) - 1
         while models[first][0] > must_see:
@@ -232,5 +272,6 @@ class InvariantChecker:
         expected = expected_answer(models[first][1], query)
         raise Violation(
             "linearizability",
-            f"the response to {query} was {answer}, true at no index from {must_see} on; there it is {expected}",
+            f"{query} returned {answer}, which is not correct at any index from {must_see} on; at that index, "
+            f"the answer is {expected}",
         )
