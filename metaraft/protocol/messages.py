@@ -481,8 +481,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     log_end: LogEnd | None = None
     processor_s: float = 0.0
     drive_s: float = 0.0
-    """The part of `sync_s` that is spent waiting for the drive; `processor_s` is the part spent waiting for a CPU
-    (`cluster.waits.UsualSync`). An earlier release reports 0."""
+    """The part of `sync_s` that is spent waiting for the drive. `processor_s` is the part in which the thread runs or
+    waits for a CPU (`cluster.waits.UsualSync`). An earlier release reports 0."""
     page_s: float = 0.0
     """How long it takes to read a database page that is not cached. It is 0 unless the database is large and has
     recently read such pages."""

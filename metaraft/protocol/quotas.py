@@ -1,12 +1,12 @@
-"""The values of quotas.
+"""Data types for quotas.
 
 A quota limits a bucket, or all buckets of one account together. It counts the bytes of all versions and of the parts of
-uploads in progress, and the number of versions. An ended version counts while it is preserved. Delete markers
-count as nothing. A command that would exceed a quota is refused with QuotaExceeded. A command that adds nothing always
-passes, even if the usage is above a lowered quota.
+uploads in progress, and the number of versions. A deleted version counts as long as a snapshot or the history retains
+it. Delete markers do not count. A command that would exceed a quota is refused with QuotaExceeded. A command that adds
+nothing always passes, even if the usage is above a lowered quota.
 
-From level 4 on, a version that a restore adds under a quota is a **twin** of its source, and of that source's twins.
-Twins share their content, and count once for as long as any of them exists.
+From level 4 on, a version that a restore adds under a quota is a **twin** of its source version, and of that source's
+twins. Twins share their content, so they count only once as long as any of them exists.
 """
 
 from typing import Literal
@@ -20,14 +20,15 @@ type QuotaKind = Literal["bucket", "user"]
 UNLIMITED = 0
 
 TWINS_MAX = 7
-"""Twins of one version. A rewrite can give each its own chunks, so additional ones count in full."""
+"""The maximum number of restored copies (twins) of a version that count only once against a quota. Additional copies
+count in full, because a rewrite can give each copy its own chunks."""
 
 OWNERS_QUOTA = "the quota of the bucket's owner"
-"""How the message of QuotaExceeded begins if it has the figures of an account."""
+"""The start of a QuotaExceeded message that reports the quota of an account rather than of a bucket."""
 
 
 class Quota(msgspec.Struct, frozen=True, array_like=True):
-    """The limits of the bucket or user `name`, of which one may be UNLIMITED, and what counts against them."""
+    """The quota of the bucket or user `name`: its limits, one of which may be UNLIMITED, and the current usage."""
 
     kind: QuotaKind
     name: str
@@ -36,6 +37,6 @@ class Quota(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def share(self) -> float:
-        """The used share of the limit that is closer to being reached."""
+        """The fraction of the quota that is used, for whichever of its two limits is closer to being reached."""
         pairs = ((self.used.bytes, self.limit.bytes), (self.used.objects, self.limit.objects))
         return max(used / limit for used, limit in pairs if limit)

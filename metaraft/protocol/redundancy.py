@@ -1,15 +1,15 @@
-"""Decides whether a chunk is whole, repairable or lost. Pure.
+"""Decides whether a chunk is intact, repairable or lost. Does no I/O.
 
-The steward, `trilith check`, the status and the commands on disks all decide by `redundancy`. They differ only in the
-disks that they count. `metaraft.protocol.zones` has the other rule: whether the disks are in enough zones.
+The steward, `trilith check`, the status and the disk commands all use `redundancy`. They differ only in the disks that
+they count. `metaraft.protocol.zones` has the other rule: whether the disks are in enough zones.
 
-A chunk is stored in files. With replicas all its files are equal; a stripe has one file for each fragment.
+A chunk is stored in files. With replicas all its files are identical; a stripe has one file for each fragment.
 
-| | with n replicas | coded as k+m |
+| state | with n replicas | erasure-coded as k+m |
 |---|---|---|
-| whole | n disks have it | each fragment has a disk of its own |
-| repairable | fewer do | k different fragments exist |
-| lost | none does | fewer exist |
+| `whole` (intact) | n disks have the chunk | each fragment has a disk of its own |
+| `repairable` | fewer than n disks have it | k different fragments exist |
+| `lost` | no disk has it | fewer than k exist |
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -24,8 +24,8 @@ type Holders = Sequence[Collection[bytes]]
 
 @dataclass(frozen=True, slots=True)
 class Redundancy:
-    """A chunk has `good` replicas or different fragments, and `needed` of them are enough to read it. It is `lacking`
-    so many that are on disks of their own."""
+    """How much redundancy a chunk has. It has `good` replicas or distinct fragments, and `needed` of them are enough to
+    read it. `lacking` is the number that must be added on separate disks for full redundancy."""
 
     good: int
     needed: int
@@ -33,17 +33,18 @@ class Redundancy:
 
     @property
     def state(self) -> Literal["whole", "repairable", "lost"]:
-        """The verdict."""
+        """Whether the chunk is intact (`whole`), repairable or lost."""
         return "lost" if self.spare < 0 else "repairable" if self.lacking else "whole"
 
     @property
     def spare(self) -> int:
-        """How many more replicas or fragments it may lose."""
+        """How many more replicas or fragments the chunk can lose and still be readable. It is negative for a lost
+        chunk."""
         return self.good - self.needed
 
 
 def redundancy(scheme: Scheme, holders: Holders) -> Redundancy:
-    """The redundancy of a chunk on these disks."""
+    """Compute the redundancy of a chunk from its scheme and the disks that store its files."""
     if isinstance(scheme, Coded):
         return Redundancy(sum(map(bool, holders)), scheme.k, scheme.disks - len(assign(holders)))
     [disks] = holders
@@ -51,10 +52,11 @@ def redundancy(scheme: Scheme, holders: Holders) -> Redundancy:
 
 
 def assign(holders: Holders, order: Iterable[bytes] | None = None) -> dict[int, bytes]:
-    """Give as many fragments as possible a disk of their own among their holders. Returns the disks by index.
+    """Match as many fragments as possible to distinct disks, each chosen from the disks that store the fragment.
+    Returns the disk for each matched fragment index.
 
-    Only the disks in `order` are used, and an earlier one is never left out in favour of a later one. This is a maximum
-    bipartite matching, found by augmenting paths (Kuhn, 1955).
+    Only the disks in `order` are used, and an earlier disk is never left out in favour of a later one. This is a
+    maximum bipartite matching, found by augmenting paths (Kuhn, 1955).
     """
     held: dict[bytes, list[int]] = {}
     for index, disks in enumerate(holders):

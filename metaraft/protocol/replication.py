@@ -1,6 +1,6 @@
-"""The values of bucket replication. Pure.
+"""Data types for bucket replication. Does no I/O.
 
-A **link** joins one bucket to one target. Its **backlog** has the versions that the target still lacks.
+A **link** connects one bucket to one target. Its **backlog** has the versions that the target still lacks.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,21 +11,24 @@ import msgspec
 from metaraft.protocol.slices import Obstacles
 
 LINKS_MAX = 1000
-"""Links of a cluster. One query returns them all, and each has its own metrics."""
+"""The maximum number of replication links in a cluster. A single query returns them all, and each has its own
+metrics."""
 
 VERIFYING_LEVEL = 4
-"""From this level on links are verified, and versions can be sent again."""
+"""The feature level from which replication links can be verified, and versions can be sent again."""
 
 type DeliveryState = Literal["pending", "failed", "completed", "superseded"]
-"""`superseded`: the target already had a newer version, so it did not get this one."""
+"""The replication state of a version on one link. `superseded` means that the version was not sent because the target
+already had a newer one."""
 
 
 class Route(msgspec.Struct, frozen=True, array_like=True):
-    """An enabled rule: versions with the `prefix` and the `tags` go to `target`.
+    """An enabled replication rule: versions with the `prefix` and the `tags` are replicated to `target`.
 
-    Delete markers go only with `markers`, versions from before the rule only with `existing`, and versions encrypted
-    by SSE-KMS only with `kms`. A `storage_class` and a `kms_key` are those of the replicas. A route `withholds` the
-    versions with SSE-KMS if its rule asks for them, but its author may not. They count as left out.
+    Delete markers are replicated only with `markers`, versions from before the rule only with `existing`, and versions
+    encrypted by SSE-KMS only with `kms`. `storage_class` and `kms_key` apply to the replicas. `withholds` means that
+    the rule includes SSE-KMS versions, but its author lacks the permission to replicate them. Such versions count as
+    left out.
     """
 
     target: str
@@ -42,8 +45,9 @@ class Route(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Rules(msgspec.Struct, frozen=True, array_like=True):
-    """A bucket's `routes`, the one with the highest priority first. `document` is the configuration as the API encoded
-    it, and `targets` are all that it names, also in disabled rules."""
+    """The replication configuration of a bucket. `routes` are the enabled rules, highest priority first. `document` is
+    the configuration as the API encoded it. `targets` lists all targets that it references, including those of disabled
+    rules."""
 
     document: bytes
     targets: tuple[str, ...]
@@ -54,7 +58,7 @@ class Rules(msgspec.Struct, frozen=True, array_like=True):
 
 
 def route_of(routes: Iterable[Route], target: str, key: str, tags: Mapping[str, str]) -> Route | None:
-    """The route that decides whether a version goes to a target."""
+    """Return the first rule that replicates a version with this key and these tags to `target`, or None."""
     for route in routes:
         if route.target == target and key.startswith(route.prefix) and route.tags.items() <= tags.items():
             return route
@@ -62,10 +66,12 @@ def route_of(routes: Iterable[Route], target: str, key: str, tags: Mapping[str, 
 
 
 class VersionOrigin(msgspec.Struct, frozen=True, array_like=True):
-    """Identifies a version in all clusters: the bucket that it was first written to, and its revision there.
+    """Identifies a version across all clusters: the bucket that it was first written to (`source`), and its revision
+    there.
 
-    `order_ms` is its date, or a little more than that of its predecessor if that is later (a Lamport clock). So a
-    version follows all that its writer could have seen, even if the clocks of two sites differ.
+    `order_ms` is the version's creation time, or slightly more than its predecessor's `order_ms` if that is later (a
+    Lamport clock). So a version sorts after all versions that its writer could have seen, even if the clocks of two
+    sites differ.
     """
 
     source: str
@@ -73,26 +79,30 @@ class VersionOrigin(msgspec.Struct, frozen=True, array_like=True):
     order_ms: int
 
     def follows(self, other: "VersionOrigin") -> bool:
-        """Whether this version is the newer one. All clusters decide alike, so they end on the same version."""
+        """Return whether this version is newer than `other`. All clusters apply the same rule, so they converge on the
+        same version."""
         if self.source == other.source:
             return self.revision > other.revision
         return (self.order_ms, self.revision) > (other.order_ms, other.revision)
 
 
 class Ancestor(msgspec.Struct, frozen=True, array_like=True):
-    """A cluster from whose backup this one comes. The versions up to `revision` keep its id in their origins."""
+    """A cluster from whose backup this cluster was restored. Versions up to `revision` keep that cluster's id in their
+    `VersionOrigin`."""
 
     cluster_id: str
     revision: int
 
 
 class Delivery(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a version on one link. `version_id` is that of its replica, once there is one. Until then,
-    `upload_id` may name an upload that was begun at the target.
+    """The replication state of a version on one link.
 
-    A version that is sent again has a later `origin` on this link, so that the target takes it for a new version. The
-    `purpose` is `change` if a replica of unknown id is to get new tags or a new lock, and `overwrite` if an operator
-    allows the version to replace a newer one. Only the state machine sets these two fields.
+    `version_id` is the id of the replica, once it exists. Until then, `upload_id` may identify a multipart upload that
+    was started at the target.
+
+    A version that is sent again gets a later `origin` on this link, so that the target treats it as a new version.
+    `purpose` is `change` if a replica with an unknown id must get new tags or a new lock, and `overwrite` if an
+    operator allows the version to replace a newer one. Only the state machine sets these two fields.
     """
 
     link: int
@@ -102,14 +112,18 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True):
     origin: VersionOrigin | None = None
     purpose: Literal["", "change", "overwrite"] = ""
     revision: int = 0
-    """The revision of the replica in another Trilith, unless `version_id` begins with it."""
+    """The revision of the replica if the target is another Trilith cluster. It is omitted if `version_id` already
+    begins with that revision."""
 
     added: ClassVar = {"origin": 4, "purpose": 4, "revision": 5}
 
 
 class Replicas(msgspec.Struct, frozen=True, array_like=True):
-    """What a version has to do with replication. It is itself a replica if its `origin` has a source. `by_client`
-    tells a delete marker that no rule has covered from one of lifecycle."""
+    """The replication state of a version: its identity across clusters, and its delivery on each link.
+
+    The version is itself a replica if its `origin` has a source. `by_client` marks a delete marker that a client
+    created and that no rule covered, to distinguish it from a marker that a lifecycle rule created.
+    """
 
     origin: VersionOrigin
     deliveries: tuple[Delivery, ...] = ()
@@ -118,7 +132,7 @@ class Replicas(msgspec.Struct, frozen=True, array_like=True):
     added: ClassVar = {"by_client": 4}
 
     def on(self, link: int) -> Delivery | None:
-        """The delivery on a link, if the version is meant for it."""
+        """Return the version's delivery state on a link, or None if the version is not replicated over that link."""
         return next((one for one in self.deliveries if one.link == link), None)
 
 
@@ -127,11 +141,13 @@ type DifferenceKind = Literal[
 ]
 
 REMARKS = ("waiting", "left_out", "extra")
-"""The kinds that are no fault of a replica: the link counts the first two itself, and a target may have more keys."""
+"""The kinds of difference that are only informational and do not indicate a faulty replica. The link already counts
+`waiting` and `left_out` versions, and a target may have extra keys."""
 
 
 class Difference(msgspec.Struct, frozen=True, array_like=True):
-    """What a verification has found about a version, or (`extra`) about a key that only the target has."""
+    """A difference between source and target that a replication verification has found. It concerns a version, or (kind
+    `extra`) a key that only the target has."""
 
     kind: DifferenceKind
     key: str
@@ -140,8 +156,8 @@ class Difference(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
-    """Where a verification continues: after a key and a revision of the source, or at a token of the target's
-    listing."""
+    """The cursor of a replication verification: a key and revision in the source, or a continuation token of the
+    target's listing."""
 
     side: Literal["source", "target"] = "source"
     after: str = ""
@@ -149,11 +165,11 @@ class Position(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Verification(msgspec.Struct, frozen=True, array_like=True):
-    """A comparison of a bucket with its target. It has ended when it has no `position`.
+    """The state of a comparison of a bucket with its replication target. It is finished when `position` is None.
 
-    `turn` changes with each step. `date_ms` is the date of its beginning, and then of its end. It has a `cause` if the
-    cluster has begun it by itself. A pass that has `repaired` versions is followed by one that only compares.
-    `unsendable` is the link's counter before the first step.
+    `turn` changes with each step. `date_ms` is the start time while it runs, and the end time afterwards. `cause` is
+    set if the cluster started it automatically. A pass that has `repaired` versions is followed by a pass that only
+    compares. `unsendable` is the value of the link's counter before the first step.
     """
 
     turn: int
@@ -171,19 +187,22 @@ class Verification(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Link(msgspec.Struct, frozen=True, array_like=True):
-    """A link with its exact counters. Its id is the revision that created it.
+    """The replication of one bucket to one target, with its exact counters. `link_id` is the revision that created the
+    link.
 
     * `waiting` and `waiting_bytes` are the size of the backlog, and `failed` of these versions have failed.
-    * `sent` and `sent_bytes` count the replicas that were made, and `unsendable` the versions that can have none.
-    * `scan` is the key of the row at which the search for existing versions continues, or None if none is in progress.
-      That search began at the revision `scan_began`.
-    * `error` says why a steward cannot use the target. With `error_slices` it forms the `obstacles`.
-    * A link is `removed` from the end of its rules until its backlog is deleted.
-    * `settled` of the unsendable versions have been deleted or sent since.
-    * It is `copying` from when existing versions enter its backlog until that is empty. New writes go first meanwhile.
+    * `sent` and `sent_bytes` count the replicas that were made, and `unsendable` the versions that cannot be
+      replicated.
+    * `scan` is the row key at which the scan for existing versions continues, or None if no scan is in progress. That
+      scan started at the revision `scan_began`.
+    * `error` is the reason why a steward cannot use the target. Together with `error_slices` it forms the `obstacles`.
+    * `removed` is set from the removal of the link's rules until its backlog is deleted.
+    * `settled` counts the unsendable versions that have since been deleted or sent.
+    * `copying` is set from when existing versions enter the backlog until the backlog is empty. New writes have
+      priority during that time.
     * `last_sent` has the key and the revision of the latest replica. A target that lacks it may have lost others too.
-    * `asked` is the revision of a request to check the target and retry the failures, or 0 once that is done.
-      It is done for the slices `answered`.
+    * `asked` is the revision of a pending request to check the target and retry the failures, or 0 if there is none.
+      `answered` has the slices that have completed the request.
     """
 
     link_id: int
@@ -228,8 +247,8 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Waiting(msgspec.Struct, frozen=True, array_like=True):
-    """A version in a backlog since the date `since_ms`. `turn` changes whenever the version must be sent again. `error`
-    is that of the last attempt."""
+    """A version in a replication backlog, waiting since `since_ms`. `turn` changes whenever the version must be sent
+    again. `error` is the error of the last attempt."""
 
     key: str
     revision: int

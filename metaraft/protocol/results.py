@@ -1,7 +1,7 @@
-"""Results of commands: a closed set of tagged msgspec unions.
+"""The results of all commands, as a tagged msgspec union.
 
 Results are stored in rows, under their command's idempotency key. So a new field goes at the end, has a default, and is
-named in the struct's `added` (`metaraft.protocol.levels`).
+listed in the struct's `added` (`metaraft.protocol.levels`).
 """
 
 from typing import ClassVar, Literal, final
@@ -20,11 +20,12 @@ class BucketDone(msgspec.Struct, frozen=True, tag="bucket_done"):
 
 
 class ObjectDone(msgspec.Struct, frozen=True, tag="object_done"):
-    """The revision, time and ETag of the version that a put, copy or delete created.
+    """The result of a put, copy or delete: the revision, time and ETag of the version that it created.
 
-    `existed`: the key had a current version before. `null`: the version's id is `null`. `delete_marker`: the created
-    version, or the version that was deleted by its id, is a delete marker. `size` and `checksums` are those of the
-    version. If a new version's bucket has lifecycle rules, `lifecycle` names them and `tags` are those of the version.
+    `existed` means that the key had a current version before. `null` means that the version's id is `null`.
+    `delete_marker` means that the created version, or the version that was deleted by its id, is a delete marker.
+    `size` and `checksums` describe the version. If a new version's bucket has lifecycle rules, `lifecycle` identifies
+    the rules and `tags` has the version's tags.
     """
 
     revision: int
@@ -56,21 +57,24 @@ class PartDone(msgspec.Struct, frozen=True, tag="part_done"):
 
 
 class Dereferenced(msgspec.Struct, frozen=True, tag="dereferenced"):
-    """How many references were removed, and whether trash rows are left."""
+    """The result of `Dereference`: the number of chunk references that were released, and whether more trash rows
+    remain."""
 
     references: int
     more: bool
 
 
 class Converted(msgspec.Struct, frozen=True, tag="converted"):
-    """How many references were moved to another scheme, and whether there is more to convert."""
+    """The result of `Convert`: the number of chunk references that were moved to another scheme, and whether more
+    remain."""
 
     references: int
     more: bool
 
 
 class Expired(msgspec.Struct, frozen=True, tag="expired"):
-    """How many expiries ended something, how many were skipped, and how many moved a version."""
+    """The result of `Expire`: how many lifecycle actions deleted something, were skipped, or moved a version to another
+    storage class."""
 
     expired: int
     skipped: int
@@ -78,14 +82,15 @@ class Expired(msgspec.Struct, frozen=True, tag="expired"):
 
 
 class Restored(msgspec.Struct, frozen=True, tag="restored"):
-    """A version in an archive is readable until `until_ms`. `was_readable`: an earlier restore had not ended."""
+    """The result of `RestoreObject`: the archived version is readable until `until_ms`. `was_readable` means that an
+    earlier restore was still active."""
 
     until_ms: int
     was_readable: bool
 
 
 class Trimmed(msgspec.Struct, frozen=True, tag="trimmed"):
-    """Whether a feed, or the snapshots and history of a bucket, may have more to delete."""
+    """The result of `TrimFeed` and `TendSnapshots`. `more` means that there may be more to delete."""
 
     more: bool
 
@@ -95,7 +100,8 @@ class SnapshotAdded(msgspec.Struct, frozen=True, tag="snapshot_added"):
 
 
 class Erased(msgspec.Struct, frozen=True, tag="erased"):
-    """How many ended versions of a key were erased, and whether the command must be sent again."""
+    """The result of `EraseKey`: the number of old versions that were erased from snapshots, and whether the command
+    must be sent again."""
 
     versions: int
     more: bool
@@ -110,8 +116,8 @@ class GarbageChunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class GarbageMarked(msgspec.Struct, frozen=True, tag="condemned"):
-    """Chunks marked as garbage by this command or earlier, and the horizon under which they may be deleted; `cursor`
-    None at the end."""
+    """The result of `MarkGarbage`: the chunks that this or an earlier command has marked as garbage, and the horizon
+    under which disks may delete them. `cursor` is None on the last page."""
 
     horizon: int
     chunks: tuple[GarbageChunk, ...]
@@ -119,7 +125,8 @@ class GarbageMarked(msgspec.Struct, frozen=True, tag="condemned"):
 
 
 class GarbageDropped(msgspec.Struct, frozen=True, tag="garbage_dropped"):
-    """How many chunks have lost their last holder, and with it their rows."""
+    """The result of `DropGarbage`: the number of chunk rows that were deleted because no disk stores the chunk any
+    more."""
 
     removed: int
 
@@ -131,8 +138,11 @@ class LeaseGranted(msgspec.Struct, frozen=True, tag="steward_done"):
 
 
 class ShareGranted(msgspec.Struct, frozen=True, tag="share_granted"):
-    """What a steward holds. `lease_epoch` is 0 if another steward holds the lease. With `must_stop` the share is not
-    fair, and changes once the steward has stopped its work."""
+    """The result of `RenewShare`: the steward's lease and its share of the work.
+
+    `lease_epoch` is 0 if another steward holds the lease. `must_stop` means that the shares are unbalanced, and that
+    this share will change once the steward has stopped its work.
+    """
 
     lease_epoch: int
     share: Share
@@ -140,7 +150,7 @@ class ShareGranted(msgspec.Struct, frozen=True, tag="share_granted"):
 
 
 class TimeReserved(msgspec.Struct, frozen=True, tag="time_reserved"):
-    """The reserved span begins after `wait_ms`."""
+    """The result of `ReserveTime`: the reserved time span starts in `wait_ms`."""
 
     wait_ms: int
 
@@ -179,7 +189,8 @@ class DeletionDone(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ObjectsDeleted(msgspec.Struct, frozen=True, tag="objects_deleted"):
-    """The result of each deletion, by its number. A deletion that was left out is in neither `done` nor `refused`."""
+    """The result of `DeleteObjects`, by the index of each deletion. An omitted deletion is in neither `done` nor
+    `refused`."""
 
     done: dict[int, DeletionDone]
     refused: dict[int, Failed]
@@ -187,7 +198,8 @@ class ObjectsDeleted(msgspec.Struct, frozen=True, tag="objects_deleted"):
 
 
 class Transacted(msgspec.Struct, frozen=True, tag="transacted"):
-    """The newest revision after a transaction, its time, the result of each operation, and the command's `request`."""
+    """The result of `Transact`: the newest revision after the transaction, its time, the result of each operation, and
+    the command's `request` digest."""
 
     revision: int
     time_ms: int
@@ -221,10 +233,14 @@ type Result = (
 
 
 MESSAGE_CHARACTERS_MAX = 500
-"""A refusal may contain user input, and is stored with the results, so its size is limited."""
+"""The maximum length of a refusal message. The limit is needed because a message may contain user input and is stored
+in a row."""
 
 
 def refused(code: str, message: str) -> Failed:
-    """A final refusal. It is stored in rows, which must be the same on all members. Which characters `repr` escapes
-    depends on the Python version (its Unicode tables), so everything beyond ASCII is escaped."""
+    """Build the result for a final refusal.
+
+    The result is stored in rows, which must be the same on all members. Which characters `repr` escapes depends on the
+    Python version (its Unicode tables), so everything beyond ASCII is escaped.
+    """
     return Failed("refused", code, message.encode("ascii", "backslashreplace").decode()[:MESSAGE_CHARACTERS_MAX])

@@ -1,7 +1,7 @@
 """Retry policy of the metadata client: which member to call, for how long, whether to retry, and the final outcome.
 
-No I/O, no clock and no random source of its own: a call returns the next step (`Send` or `Backoff`) and gets the
-outcome. `metaraft.protocol.client` runs it over connections, the simulator in virtual time.
+The module has no I/O, no clock and no random source of its own: a call returns the next step (`Send` or `Backoff`) and
+is given the outcome. `metaraft.protocol.client` runs it over connections, and the simulator runs it in virtual time.
 
     while True:
         step = call.next(now)                        # raises the final error
@@ -10,16 +10,18 @@ outcome. `metaraft.protocol.client` runs it over connections, the simulator in v
         result = call.answered(body, now)            # None: continue
 
 Rules:
+
 * A commit is retried only with the same key, and only while its result is kept. So it is applied once.
-* While members report slow syncs, each attempt, the deadline and `not_after` are extended by the **timeout**.
+* While members report slow syncs, each attempt, the deadline and `not_after` are extended by the **deadline
+  extension**.
 * A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
 * There is a quorum if a leader has answered another call since this call began, and during the last `ATTEMPT_S`. A call
-  that runs out of time then only waits behind other calls, so it gets `BUSY_S` more as timeout. It ends with
-  Overloaded when the timeout is used up. Without such an answer it ends with NoQuorum.
+  that runs out of time then only waits behind other calls, so its extension grows by `BUSY_S`. It fails with Overloaded
+  when the maximum extension is used up. Without such an answer it fails with NoQuorum.
 * `not_after` is computed from the state time last seen, never from the wall clock.
-* A member that does not lead is excluded until all other members were tried. After a round without a leader the call
-  backs off.
+* A member that is not the leader is excluded until all other members were tried. After a round without a leader the
+  call backs off.
 * A silent member is excluded at the end of the attempt, or as soon as a majority follows another leader
   (`majority_leader`).
 """
@@ -54,30 +56,34 @@ from metaraft.protocol.queries.full_pages import FillPage
 from metaraft.protocol.results import Failed, Result
 
 ATTEMPT_S = 1.5
-"""Timeout of one attempt at one member: a paused leader is replaced by then."""
+"""The timeout of one attempt at one member. It is long enough for the members to replace a paused leader."""
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.02, 0.25
 """Bounds of the backoff between rounds without a leader. An election takes 0.5 to 1 s."""
 
 NOT_AFTER_MARGIN_MS = 1000
-"""Added to `not_after`, because the actual state time may be ahead of the state time that the client saw last."""
+"""The margin that is added to a command's `not_after` deadline, because the actual state time may be ahead of the state
+time that the client saw last."""
 
 SYNCS_PER_REQUEST = 12
-"""A request may wait for this many syncs in a row: it has some calls, and each queues behind other batches."""
+"""The number of consecutive disk syncs that one request may have to wait for. A request makes several calls, and each
+queues behind other batches."""
 
 PATIENCE_S_MAX = 25.0
-"""Far below the minute for which a result outlives `not_after`, and below the timeouts of common S3 clients."""
+"""The maximum extension of a call's deadline. It is far below the minute for which a result is kept after `not_after`,
+and below the timeouts of common S3 clients."""
 
 BUSY_S = 3 * ATTEMPT_S
-"""The time that a call gains each time it runs out of time while there is a quorum."""
+"""The extra time that a call gets each time it reaches its deadline while the cluster is busy but has a quorum."""
 
 PATIENCE_KEPT_S = 10.0
-"""How long the report of a slow sync counts. A client asks each member again within this time."""
+"""How long a member's report of a slow disk sync keeps extending deadlines. A client polls each member again within
+this time."""
 
 _RETRYABLE = frozenset(
     {"NotLeader", "NotConnected", "LeadershipLost", "ShuttingDown", "MemberFailed", "DeadlineExceeded"}
 )
-"""Codes of Unavailable after which another member is tried, or the same one later."""
+"""The Unavailable codes after which a call is retried, at another member or later at the same member."""
 
 _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
 decode_answer: Callable[[Buffer], QueryResult] = msgspec.msgpack.Decoder(QueryResult).decode
@@ -93,34 +99,34 @@ class Send(msgspec.Struct, frozen=True, gc=False):
 
 
 class Backoff(NamedTuple):
-    """No member led: wait before the next round."""
+    """The instruction to wait before the next round of attempts, because no member was the leader."""
 
     seconds: float
 
 
 class Call[T](Protocol):
-    """One call with its retries."""
+    """The retry state machine of one metadata call."""
 
     def next(self, now: float) -> Send | Backoff:
-        """The next step. Raises the final error, at the deadline."""
+        """Return the next step: send a request, or back off. Raises the final error once the deadline has passed."""
 
     def failed(self, error: TrilithError) -> None:
-        """The request failed. Raises the final error, unless it can be retried."""
+        """Handle the failure of the last request. Raises the final error if the call cannot be retried."""
 
     def answered(self, body: bytes, now: float) -> T | None:
         """Process a response. Returns the result, or None to continue. Raises if the response is a final error."""
 
 
 class Members:
-    """What a client knows of the members: their connections, the leader, and the state time."""
+    """A client's view of the members: which are connected, which is the leader, and the state time."""
 
     def __init__(self, slots: Sequence[int], random: Random) -> None:
         self.leader: int | None = None
-        """The slot believed to lead."""
+        """The slot of the presumed leader, or None if it is unknown."""
         self.access_changes = AccessChanges()
         """The highest access revision that a read returned, and the changes that led to it."""
         self.quorum_at = -math.inf
-        """When a leader last answered a command or a query, which it can only do with a quorum."""
+        """The time of the last proof of a quorum: a leader's response to a command or query."""
         self._connected = dict.fromkeys(slots, False)
         self._random = random
         self._picked = 0
@@ -129,7 +135,7 @@ class Members:
         self._patience_s = self._patience_until = 0.0
 
     def set_slots(self, slots: Sequence[int]) -> None:
-        """Members were added or removed."""
+        """Update the set of member slots after members were added or removed."""
         self._connected = {slot: self._connected.get(slot, False) for slot in slots}
         if self.leader not in self._connected:
             self.leader = None
@@ -141,25 +147,27 @@ class Members:
             self.leader = None
 
     def saw(self, state_time_ms: int, now: float) -> None:
-        """Note the state time that a member has sent."""
+        """Record the state time that a member has sent."""
         self._seen_ms, self._seen_at = max(self._seen_ms, state_time_ms), now
 
     def note_slow_sync(self, sync_s: float, now: float) -> None:
-        """A member has reported the longest recent sync."""
+        """Extend the deadlines of calls according to `sync_s`, the longest recent disk sync that a member has
+        reported."""
         patience_s = min(SYNCS_PER_REQUEST * sync_s - ATTEMPT_S, PATIENCE_S_MAX)
         if patience_s >= self.patience_s(now):
             self._patience_s, self._patience_until = patience_s, now + PATIENCE_KEPT_S
 
     def patience_s(self, now: float) -> float:
-        """The time that slow syncs add to a call."""
+        """Return the extra time that calls currently get because of slow disk syncs."""
         return self._patience_s if now < self._patience_until else 0.0
 
     def result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
-        """As `checked`, for an encoded result."""
+        """Decode a query result, and process it with `checked`."""
         return self.checked(decode_answer(encoded), access_revision, changed)
 
     def checked(self, answer: QueryResult, access_revision: int, changed: Subjects) -> QueryResult:
-        """The result of a query, which was read at this access revision. Raises Refused, Unavailable."""
+        """Record the access revision at which a query was answered, and return its result. Raises Refused or
+        Unavailable if the result is `Failed`."""
         if access_revision > self.access_changes.revision:
             self.access_changes = self.access_changes.extended(access_revision, changed)
         if isinstance(answer, Failed):
@@ -167,15 +175,18 @@ class Members:
         return answer
 
     def state_time_ms(self, now: float) -> int:
-        """State time last seen, plus the time passed since; 0 while none was seen."""
+        """Estimate the current state time: the last value received plus the time elapsed since. Returns 0 until a value
+        has been received."""
         return self._seen_ms + int((now - self._seen_at) * 1000) if self._seen_ms else 0
 
     def has_quorum(self, now: float, since: float = -math.inf) -> bool:
-        """Whether a leader has just shown that there is a quorum, and later than `since`."""
+        """Return whether a leader has responded within the last `ATTEMPT_S` and after `since`, which proves that there
+        is a quorum."""
         return self.quorum_at > max(since, now - ATTEMPT_S)
 
     def pick(self, excluded: set[int]) -> int | None:
-        """The slot to try: the leader, if known, else the next connected one; None if all are excluded."""
+        """Choose the slot to try next: the leader if it is known, and otherwise the next connected member. Returns None
+        if all are excluded."""
         if self.leader is not None and self._connected.get(self.leader) and self.leader not in excluded:
             return self.leader
         slots = [slot for slot, connected in self._connected.items() if connected and slot not in excluded]
@@ -185,29 +196,31 @@ class Members:
         return slots[self._picked % len(slots)]
 
     def does_not_lead(self, slot: int, hint: str | None) -> None:
-        """Note that a member does not lead, or did not respond. `hint` is the slot that the member follows."""
+        """Record that a member is not the leader, or did not respond. `hint` is the slot of the leader that the member
+        follows."""
         if self.leader == slot:
             self.leader = None
         if hint is not None and hint.isdecimal() and int(hint) != slot and int(hint) in self._connected:
             self.leader = int(hint)
 
     def backoff(self, round_number: int) -> float:
-        """How long to wait after a round without a leader."""
+        """Return the jittered delay after a round in which no member was the leader."""
         return min(BACKOFF_MAX_S, BACKOFF_MIN_S * 2.0**round_number) * self._random.uniform(0.5, 1.0)
 
 
 class RetryState:
-    """The attempts of one call: the members excluded in this round, and what is known of the outcome."""
+    """Tracks the attempts of one call: the members that are excluded in this round, and whether a commit may already
+    have been applied."""
 
     sent: Send
     """The latest attempt."""
 
     attempt_s = ATTEMPT_S
-    """How long a member has for its response."""
+    """The timeout of each attempt."""
 
     def __init__(self, members: Members, deadline: float) -> None:
         self.may_have_happened = False
-        """A commit was sent and got no response."""
+        """Whether a commit was sent and got no response, so that it may have been applied."""
         self._members = members
         self._deadline = deadline
         self._patience_s = 0.0
@@ -217,12 +230,14 @@ class RetryState:
         self._last: TrilithError | None = None
 
     def patience_s(self, now: float) -> float:
-        """The highest timeout since the call began."""
+        """Return this call's deadline extension, which is the largest extension that has applied since the call
+        started."""
         self._patience_s = max(self._patience_s, self._members.patience_s(now))
         return self._patience_s
 
     def next(self, method: Method, body: bytes, now: float) -> Send | Backoff:
-        """Try the best member; after all were tried, back off. Raises the final error at the deadline."""
+        """Return a request to the most promising member, or a backoff if all members have been tried. Raises the final
+        error at the deadline."""
         patience_s = self.patience_s(now)
         if now < self._deadline + patience_s:
             if self._began == -math.inf:
@@ -244,7 +259,8 @@ class RetryState:
         raise self._final(None, has_quorum=has_quorum) from self._last
 
     def failed(self, error: TrilithError) -> None:
-        """Exclude this member. Raises the final error, unless another member can be tried."""
+        """Handle a failed attempt by excluding its member from this round. Raises the final error if the failure cannot
+        be retried."""
         if isinstance(error, OutcomeUnknown):
             self.may_have_happened |= self.sent.method == Method.COMMIT
         elif error.code not in _RETRYABLE:
@@ -252,18 +268,19 @@ class RetryState:
         self.exclude(error)
 
     def answered(self, now: float) -> None:
-        """Note that the member responded. It is the leader then, unless the request was for its status."""
+        """Record that the member has responded. Unless the request was a status request, this proves that the member is
+        the leader."""
         if self.sent.method != Method.STATUS:
             self._members.leader, self._members.quorum_at = self.sent.slot, now
 
     def exclude(self, error: TrilithError) -> None:
-        """Try all others before this member is tried again."""
+        """Exclude the member of the last attempt until all other members have been tried."""
         self._last = error
         self._excluded.add(self.sent.slot)
         self._members.does_not_lead(self.sent.slot, (error.detail or {}).get("leader"))
 
     def _final(self, error: TrilithError | None, *, has_quorum: bool = False) -> TrilithError:
-        """The error for the caller. `error` is None if the deadline has passed."""
+        """Build the error with which the call finally fails. `error` is None if the deadline has passed."""
         last = error or self._last
         reason = "no member responded" if last is None else f"{last.code}: {last.message}"
         if self.may_have_happened:
@@ -274,7 +291,8 @@ class RetryState:
 
 
 class Commit[R]:
-    """The call of a command: `Call[R]`. `key` has 16 bytes; the other options are those of an `Envelope`."""
+    """The retry state machine of one command, which implements `Call[R]`. `key` is the 16-byte idempotency key; the
+    other options are fields of the `Envelope`."""
 
     def __init__(
         self,
@@ -302,11 +320,14 @@ class Commit[R]:
         self._objects = objects
         self._access_subjects = access_subjects
         self._origin = origin
-        self._not_after_ms: int | None = None  # without the timeout
+        self._not_after_ms: int | None = None  # excludes the deadline extension
 
     def next(self, now: float) -> Send | Backoff:
-        """The next step. While the client knows no state time, it first requests the state time from any member. A
-        member's state time is never ahead of the leader's by more than a pause."""
+        """Return the next step of the commit.
+
+        If the client does not know the state time yet, it first requests the state time from any member. A member's
+        state time is never ahead of the leader's by more than a pause.
+        """
         if self._not_after_ms is None:
             state_time_ms = self._members.state_time_ms(now)
             if not state_time_ms:
@@ -328,19 +349,23 @@ class Commit[R]:
 
     def failed(self, error: TrilithError) -> None:
         if error.code == "UnknownVersion" or (error.code == "BadCommand" and self._version > 1):
-            # BadCommand: the leader runs an older program, which cannot decode an unknown checksum algorithm
+            # BadCommand: the leader runs an older release, which cannot decode an unknown checksum algorithm.
             error = level_too_low(self._version)
         self._retries.failed(error)
 
     def answered(self, body: bytes, now: float) -> R | None:
-        """The result, or None. Raises Refused and Unavailable as the state machine decides; OutcomeUnknown."""
+        """Process a response. Returns the command's result, or None if the call must continue.
+
+        Raises Refused or Unavailable if the state machine rejected the command, and OutcomeUnknown if an earlier
+        attempt may have been applied but its result has expired.
+        """
         self._retries.answered(now)
         if self._retries.sent.method == Method.STATUS:
             status = decode_status(body)
             if status.state_time_ms:
                 self._members.saw(status.state_time_ms, now)
             else:
-                self._retries.exclude(Unavailable("NotLeader", f"{status.name} knows of no leader yet"))
+                self._retries.exclude(Unavailable("NotLeader", f"the member {status.name} has not found a leader yet"))
             return None
         answer = decode_commit_response(body)
         self._members.saw(answer.state_time_ms, now)
@@ -350,13 +375,16 @@ class Commit[R]:
         if result.code != "TooLate":
             raise error_of(result)
         if self._retries.may_have_happened:
-            raise OutcomeUnknown("OutcomeUnknown", "an earlier attempt may have been applied; its result is gone")
+            raise OutcomeUnknown(
+                "OutcomeUnknown",
+                "an earlier attempt of this request may have been applied, but its stored result has expired",
+            )
         self._not_after_ms = None  # nothing was applied, and the state time is known now: retry with a new not_after
         return None
 
 
 class _Query:
-    """A call that is complete after one request and its response."""
+    """The base class of calls that are complete after one successful request and its response."""
 
     def __init__(self, members: Members, method: Method, body: bytes, deadline: float) -> None:
         self._members = members
@@ -372,7 +400,7 @@ class _Query:
 
 
 class Read[A](_Query):
-    """The call of a query: `Call[A]`."""
+    """The retry state machine of one query, which implements `Call[A]`."""
 
     def __init__(self, members: Members, query: Query[A], *, deadline: float, space: int = DEFAULT_SPACE) -> None:
         request = QueryRequest(space, cast(AnyQuery, query), members.access_changes.revision)
@@ -381,7 +409,7 @@ class Read[A](_Query):
             self._retries.attempt_s += query.patience_ms / 1000
 
     def answered(self, body: bytes, now: float) -> A:
-        """The result. Raises Refused, Unavailable."""
+        """Decode a response and return the query's result. Raises Refused or Unavailable if the query failed."""
         self._retries.answered(now)
         response = decode_read_response(body)
         self._members.saw(response.state_time_ms, now)
@@ -389,7 +417,8 @@ class Read[A](_Query):
 
 
 class Index(_Query):
-    """The call for the log index that covers every command acknowledged so far: `Call[int]`."""
+    """The retry state machine of a request for the log index that covers every command acknowledged so far. It
+    implements `Call[int]`."""
 
     def __init__(self, members: Members, *, deadline: float) -> None:
         super().__init__(members, Method.INDEX, b"", deadline)
@@ -400,26 +429,27 @@ class Index(_Query):
 
 
 def level_too_low(level: int, what: str = "This") -> Refused:
-    """The error for a feature of a level that the cluster does not have yet."""
+    """Build the LevelTooLow error for a feature that needs a higher feature level than the cluster has."""
     return Refused(
         "LevelTooLow",
-        f"{what} needs feature level {level} of the metadata, and the cluster is at a lower one. When the programs on "
-        "all hosts are upgraded, `trilith level --raise` raises it.",
+        f"{what} needs feature level {level} of the metadata, but the cluster is at a lower level. "
+        "Upgrade Trilith on all hosts, then run `trilith level --raise`.",
     )
 
 
 def too_busy() -> Unavailable:
-    """The error of a call that ran out of time although there is a quorum."""
-    return Unavailable("Overloaded", "the metadata has a quorum, but was too busy to respond in time")
+    """Build the Overloaded error for a call that ran out of time although the cluster has a quorum."""
+    return Unavailable("Overloaded", "the metadata members have a quorum, but were too busy to respond in time")
 
 
 def majority_leader(statuses: Iterable[MemberStatus], slots: int) -> int | None:
-    """The slot that a majority of `slots` members follows in the same term. That member leads, or led recently."""
+    """Return the slot that a majority of the `slots` members follows in the same term, or None. That member is the
+    leader, or was recently."""
     named = Counter((status.term, status.leader) for status in statuses if status.leader is not None)
     return next((leader for (_, leader), count in named.items() if count > slots // 2), None)
 
 
 def error_of(failed: Failed) -> Refused | Unavailable:
-    """The exception for a result of the state machine."""
+    """Convert a `Failed` result of the state machine into the corresponding exception."""
     kind = Refused if failed.kind == "refused" else Unavailable
     return kind(failed.code, failed.message, detail=failed.detail)

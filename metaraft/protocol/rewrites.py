@@ -1,7 +1,9 @@
-"""The values of rewrites: how a version should be stored, the versions that wait, and the progress of a bucket. Pure.
+"""Data types for rewrites: how a version should be stored, the queued versions, and the progress of a bucket. Does no
+I/O.
 
-Whatever compares stored parts with their bucket asks `goal_of`, so no worker undoes the work of another. Whatever
-changes the goal of a version must start a conversion of that version (`metaraft.state.conversion`).
+All code that compares stored parts with their bucket's settings must use `goal_of`, so that no worker undoes the work
+of another. All code that changes the goal of a version must start a conversion of that version
+(`metaraft.state.conversion`).
 """
 
 from typing import ClassVar
@@ -28,8 +30,8 @@ from metaraft.protocol.slices import Obstacles
 
 
 class Goal(msgspec.Struct, frozen=True, array_like=True):
-    """How a version or an upload should be stored. `encrypt` says that it is plain and must not stay so.
-    `compress` and `decompress` say that its content must be stored again with compression, or without."""
+    """The format in which a version or an upload should be stored. `encrypt` means that it is unencrypted and must be
+    encrypted. `compress` and `decompress` mean that its content must be rewritten with or without compression."""
 
     scheme: Scheme
     encrypt: bool = False
@@ -44,40 +46,43 @@ class Goal(msgspec.Struct, frozen=True, array_like=True):
         return self.encrypt or self.compress or self.decompress
 
     def scheme_of(self, part_bytes: int) -> Scheme:
-        """The scheme that a part of this size should have."""
+        """Return the scheme that a part of this size should have."""
         return scheme_for(self.scheme, part_bytes)
 
     def has(self, part: Part | PartHead) -> bool:
-        """Whether a part has the scheme that it should have."""
+        """Return whether a part already has the scheme that it should have."""
         return part.scheme == scheme_for(self.scheme, part.size)
 
     def move_to(self, part: Part | PartHead) -> Replicated | None:
-        """The scheme that a part gets by a move of its references, because only the number of replicas differs."""
+        """Return the part's target scheme if only the number of replicas differs, so that moving its references is
+        enough. Otherwise return None."""
         scheme = self.scheme_of(part.size)
         is_movable = isinstance(part.scheme, Replicated) and part.scheme != scheme and part.scheme.pool == scheme.pool
         return scheme if is_movable and isinstance(scheme, Replicated) else None
 
     def needs_rewrite(self, part: Part | PartHead) -> bool:
-        """Whether a part can get its scheme only by new files."""
+        """Return whether a part can reach its target scheme only by writing new files."""
         return part.size > 0 and not self.has(part) and self.move_to(part) is None
 
 
 def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
-    """How a version or an upload in this bucket should be stored. An upload keeps its chunks until it is completed."""
+    """Return the format in which a version or an upload in this bucket should be stored. An upload keeps its chunks
+    until it is completed."""
     has_content = type(stored) is Version and type(stored.body) is not DeleteMarker
     scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
     encrypt = bucket.encrypts_existing and has_content and stored.encryption is None
     if not (encrypt or bucket.compression.existing) or isinstance(stored, Upload):
         return Goal(scheme)
     if not isinstance(stored.body, Parts | Assembled) or stored.encryption_mode == "customer":
-        return Goal(scheme, encrypt)  # an inline body is never compressed, and the steward has no client's key
+        return Goal(scheme, encrypt)  # inline bodies are never compressed, and the steward cannot decrypt SSE-C data
     if bucket.compression.covers(is_encrypted=encrypt or stored.encryption is not None):
         return Goal(scheme, encrypt, compress=encrypt or not stored.body.compressed)
     return Goal(scheme, encrypt, decompress=stored.saved_bytes > 0)
 
 
 def surely_meets_goal(bucket: Bucket, version: Version) -> bool:
-    """A quick test for most new versions. If it is False, only `goal_of` tells whether the version meets its goal."""
+    """Return True if a quick test shows that a version is stored in the bucket's target format, which is the case for
+    most new versions. If it returns False, only `goal_of` can decide."""
     if bucket.encrypts_existing or bucket.compression.existing or version.storage_class:
         return False
     if type(body := version.body) is not Parts:
@@ -89,7 +94,7 @@ def surely_meets_goal(bucket: Bucket, version: Version) -> bool:
 
 
 def stays_plain(key_name: str) -> str:
-    """Why a locked version is not encrypted under a key in Vault."""
+    """Return the message that explains why a version under object lock is not encrypted with a key in Vault."""
     return (
         f"it stays plain while it is locked, because the key {key_name!r} can be destroyed in Vault; "
         "to encrypt it now, give the bucket a key of the cluster"
@@ -97,15 +102,17 @@ def stays_plain(key_name: str) -> str:
 
 
 def file_bytes(scheme: Scheme, content_bytes: int) -> int:
-    """About how much space content takes on all disks together."""
+    """Estimate the total disk space that `content_bytes` occupy under a scheme, including all replicas or fragments."""
     return content_bytes * scheme.disks // (scheme.k if isinstance(scheme, Coded) else 1)
 
 
 class Draft(msgspec.Struct, frozen=True, array_like=True):
-    """The new parts of a version that are stored so far. They have rows under `upload_id`, like those of an upload.
+    """The parts that a running rewrite of a version has stored so far. Their rows are stored under `upload_id`, like
+    the parts of an upload.
 
-    `attempt` is the steward's name for the draft. The first `parts` parts are complete, and `staged_bytes` includes the
-    beginning of the next one. `encryption` has the object key of a draft that encrypts, for the next steward.
+    `attempt` is the id that the steward gave the draft. The first `parts` parts are complete, and `staged_bytes`
+    includes the beginning of the next part. If the draft encrypts, `encryption` has its object key, so that another
+    steward can resume.
     """
 
     attempt: bytes
@@ -125,10 +132,11 @@ class Queued(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RewriteProgress(msgspec.Struct, frozen=True, array_like=True):
-    """The exact sums over the queued versions of a bucket, and the work that was done since its goal last changed.
+    """The rewrite progress of a bucket: exact totals of its queued versions, and the work done since its target format
+    last changed.
 
-    `failed` of the `left` versions have failed; `failure` names the latest of them and says why. `obstacle` says why a
-    steward can rewrite no version at present, or is empty.
+    `failed` of the `left` versions have failed, and `failure` describes the latest failure. `obstacle` is the reason
+    why a steward currently cannot rewrite any version, or is empty.
     """
 
     left: int = 0
@@ -149,7 +157,7 @@ class RewriteProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 def part_sizes(body: Body) -> tuple[tuple[int, int], ...]:
-    """The number and size of each part that a draft of this body needs."""
+    """Return the (number, size) of each part that a rewrite of this body must produce."""
     if isinstance(body, Parts):
         return tuple(enumerate((part.size for part in body.parts), 1))
     return body.parts if isinstance(body, Assembled) else ()

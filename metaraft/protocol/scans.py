@@ -1,4 +1,5 @@
-"""What the stewards store of their scans of the chunks (`metaraft.protocol.model.Scan`). Pure."""
+"""The progress and findings that the stewards store during a repair scan of the chunks
+(`metaraft.protocol.model.Scan`). Does no I/O."""
 
 import msgspec
 
@@ -6,14 +7,14 @@ from metaraft.protocol.model import Scheme
 
 
 class Tally(msgspec.Struct, array_like=True):
-    """What a scan has found and done in some chunks.
+    """The counters of what a repair scan has found and done in a set of chunks.
 
-    * `chunks` counts the chunks that it has read. It has `made` files of `made_bytes`.
-    * `by_spare` counts the short chunks, which lack replicas or fragments, by how many more files they may lose.
-      `names` lists the first chunks of each group. `lost` counts the short chunks that cannot be read.
-    * `missing` and `missing_bytes` count the files to make for short chunks. `moving` and `moving_bytes` count the
-      files that belong on another disk, and `surplus` the files to drop.
-    * `unanswered` has the disks whose daemons did not say which files they have.
+    * `chunks` counts the chunks that the scan has read. `made` and `made_bytes` count the files that it has created.
+    * `by_spare` counts the under-replicated chunks, by how many more files they can lose. `names` lists the first
+      chunks of each group. `lost` counts the under-replicated chunks that cannot be read.
+    * `missing` and `missing_bytes` count the files to create for under-replicated chunks. `moving` and `moving_bytes`
+      count the files that belong on another disk, and `surplus` the files to drop.
+    * `unanswered` has the disks whose daemons did not report which files they have.
     * The other fields are as in `RepairProgress`.
     """
 
@@ -36,18 +37,19 @@ class Tally(msgspec.Struct, array_like=True):
 
     @property
     def short(self) -> int:
-        """The number of chunks that are not whole."""
+        """The number of chunks that lack replicas or fragments."""
         return sum(self.by_spare.values())
 
     @property
     def to_do(self) -> int:
-        """How much work is left for an additional scan. Lost chunks do not count, because they cannot be repaired."""
+        """The amount of repair work that is left for the next scan. Lost chunks do not count, because they cannot be
+        repaired."""
         return self.short - self.lost + self.moving + self.surplus
 
 
 class SliceScan(msgspec.Struct, array_like=True):
-    """The progress of the scan numbered `scan` in the slice `number`, or in all chunks if that is None. All work up to
-    `cursor` is committed. The cursor is None at the end."""
+    """The progress of the repair scan number `scan` in the slice `number`, or in all chunks if `number` is None. All
+    work up to `cursor` is committed. The cursor is None when the slice is finished."""
 
     number: int | None
     scan: int

@@ -1,4 +1,4 @@
-"""The conditions of a search for objects, and what meets them. Pure."""
+"""The filter of an object search, and the code that matches objects against it. Does no I/O."""
 
 import fnmatch
 import re
@@ -9,22 +9,25 @@ import msgspec
 from cluster.limits import KEY_BYTES_MAX
 
 ANY = "*"
-"""As the value of a tag or of user metadata, it matches every value."""
+"""The wildcard that matches every value of a tag or user metadata entry in a search."""
 
 PAIRS_MAX = 32
-"""Tags and user metadata in one search."""
+"""The maximum total number of tags and user metadata entries in one search."""
 
 _RANGE_CHARACTERS_MAX = 1 << 16
-"""Characters in all ranges of a pattern, such as `[a-z]`. The compiler of regular expressions visits each of them."""
+"""The maximum total number of characters in the ranges of a pattern, such as `[a-z]`. The limit is needed because the
+regular expression compiler visits each character."""
 
 _RANGE = re.compile(r"(?=(.)-(.))", re.DOTALL)
 
 
 class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """An object must meet all conditions that are set. A member refuses a filter with a condition that it lacks.
+    """The conditions of an object search. An object must meet all conditions that are set. A member refuses a filter
+    with a condition that its release does not support.
 
-    `match` and `path` are shell patterns for the last part of a key and for the whole key. `content_type` is a media
-    type such as `image/png` or `image/*`. The bounds of the size and of the date are exclusive.
+    `match` is a shell pattern for the last segment of a key, and `path` is a shell pattern for the entire key.
+    `content_type` is a media type such as `image/png` or `image/*`. The bounds of the size and of the date are
+    exclusive.
     """
 
     match: str | None = None
@@ -38,24 +41,27 @@ class Filter(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fie
     metadata: dict[str, str] = {}
 
     def invalid(self) -> str | None:
-        """Why this filter is too costly for a member, or None."""
+        """Return the reason why this filter is too expensive for a member to evaluate, or None if it is acceptable."""
         if len(self.tags) + len(self.metadata) > PAIRS_MAX:
-            return f"a search names at most {PAIRS_MAX} tags and entries of metadata"
+            return f"a search can filter by at most {PAIRS_MAX} tags and metadata entries"
         for pattern in filter(None, (self.match, self.path)):
             if len(pattern) > KEY_BYTES_MAX:
-                return f"a pattern has at most {KEY_BYTES_MAX} characters, not {len(pattern)}"
+                return f"a search pattern can have at most {KEY_BYTES_MAX} characters, but this one has {len(pattern)}"
             ranges = _RANGE.findall(pattern.partition("[")[2].rpartition("]")[0])
             if sum(max(0, ord(last) - ord(first)) for first, last in ranges) > _RANGE_CHARACTERS_MAX:
-                return f"the ranges of a pattern cover at most {_RANGE_CHARACTERS_MAX} characters"
+                return (
+                    "the character ranges of a search pattern, such as [a-z], can cover at most "
+                    f"{_RANGE_CHARACTERS_MAX} characters"
+                )
         return None
 
 
 class Matcher:
-    """Applies a filter."""
+    """Tests objects against a search filter."""
 
     def __init__(self, wanted: Filter) -> None:
         self._wanted = wanted
-        # `fnmatchcase` would keep 32,768 patterns of clients in memory.
+        # Compile the patterns here, because `fnmatchcase` would cache up to 32,768 client-supplied patterns in memory.
         self._match, self._path = (
             None if pattern is None else re.compile(fnmatch.translate(pattern)).match
             for pattern in (wanted.match, wanted.path)
@@ -63,7 +69,7 @@ class Matcher:
         self._types = None if wanted.content_type is None else _media_type(wanted.content_type)
 
     def accepts_entry(self, key: str, size: int, created_ms: int, content_type: str) -> bool:
-        """Whether an object meets the conditions on what every listing shows."""
+        """Return whether an object meets the conditions on its key, size, creation time and content type."""
         wanted = self._wanted
         return (
             (wanted.larger is None or size > wanted.larger)
@@ -76,7 +82,7 @@ class Matcher:
         )
 
     def accepts_attributes(self, tags: Mapping[str, str], metadata: Mapping[str, str]) -> bool:
-        """Whether an object meets the other conditions."""
+        """Return whether an object meets the conditions on its tags and user metadata."""
         return _has_all(tags, self._wanted.tags) and _has_all(metadata, self._wanted.metadata)
 
 
@@ -85,6 +91,7 @@ def _has_all(present: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
 
 
 def _media_type(text: str) -> dict[str, str]:
-    """The parts of a content type without its parameters. Their letter case has no meaning (RFC 9110, 8.3.1)."""
+    """Split a content type into its lower-case type and subtype, and drop its parameters. Media types are
+    case-insensitive (RFC 9110, 8.3.1)."""
     kind, _, subtype = text.partition(";")[0].strip().lower().partition("/")
     return {"type": kind, "subtype": subtype or ANY}

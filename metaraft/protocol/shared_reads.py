@@ -1,6 +1,8 @@
-"""Spreads the pages of a long search over all members, because the leader alone would limit the rate of a repair.
+"""Spreads the pages of a long search for chunks over all members, because the leader alone would limit the rate of a
+repair.
 
-A member answers only if it has applied what was committed `AGE_S_MAX` ago. The leader answers in its place otherwise.
+A member answers only if it has applied everything that was committed `AGE_S_MAX` ago. Otherwise the leader answers
+instead.
 """
 
 import math
@@ -16,11 +18,12 @@ AGE_S_MAX = 1.0
 TIMEOUT_S = 1.0
 
 SKIPPED_S = 60.0
-"""A member that has failed, or is of an earlier release, is left out for this long (all chosen)."""
+"""How long a member is skipped after it has failed a read, or has turned out to run an earlier release."""
 
 
 class SharedReads:
-    """The turns of the members. `read_index` takes a deadline, and returns the index of what is committed."""
+    """Sends reads to the members in rotation. `read_index` accepts a deadline, and returns the log index of the
+    committed entries."""
 
     def __init__(self, channels: Mapping[int, Channel], read_index: Callable[[float], Awaitable[int]]) -> None:
         self._channels = channels
@@ -29,7 +32,8 @@ class SharedReads:
         self._next_at: dict[int, float] = {}
 
     async def answer(self, request: bytes, deadline: float) -> bytes:
-        """The encoded answer to a `QueryRequest`; empty if the leader must answer. Raises as `read_index`."""
+        """Send an encoded `QueryRequest` to the next member, and return the encoded result. Returns empty bytes if the
+        leader must answer instead. Errors of `read_index` are passed on."""
         if (now := trio.current_time()) > self._index_at + AGE_S_MAX:
             self._index, self._index_at = await self._read_index(deadline), now
         slot = min(self._channels, key=lambda slot: self._next_at.setdefault(slot, -math.inf))

@@ -1,6 +1,6 @@
-"""The values by which the stewards divide repair, rewrites and replication. Pure.
+"""Data types by which the stewards divide repair, rewrites and replication among themselves. Does no I/O.
 
-Each chunk and each key belongs to one of 64 **slices**. The slices that one steward holds are its **share**. A set of
+Each chunk and each key belongs to one of 64 **slices**. The slices that one steward owns are its **share**. A set of
 slices is an integer with one bit for each slice. `metaraft.state.slices` has the rules.
 """
 
@@ -13,30 +13,35 @@ SLICES = 64
 ALL_SLICES = (1 << SLICES) - 1
 
 SLICES_LEVEL = 4
-"""Below this level the holder of the steward's lease has all slices, under the epoch of that lease."""
+"""The feature level from which background work is divided into slices. Below it, the steward that holds the lease owns
+all slices, under the epoch of that lease."""
 
 REST_LEVEL = 5
-"""Below this level several stewards renew their shares every few seconds, also while they are idle."""
+"""The feature level from which idle stewards may pause their renewals. Below it, they renew their shares every few
+seconds even while idle."""
 
 REST_MS_MAX = 900_000
-"""The longest rest (three intervals of an idle steward, because state time may run twice as fast)."""
+"""The longest time by which an idle steward may extend its lease. It covers three renewal intervals of an idle steward,
+because state time may run twice as fast as real time."""
 
 SKIPPED_MAX = 1000
-"""Rows of other slices that one query of a queue skips (a few milliseconds)."""
+"""The maximum number of rows of other stewards' slices that one query of a work queue skips. Skipping them takes a few
+milliseconds."""
 
 
 def slice_of_chunk(chunk_id: bytes) -> int:
-    """The chunks of a slice are a range of ids."""
+    """Return the slice (work partition) of a chunk. Each slice is a contiguous range of chunk ids."""
     return chunk_id[0] * SLICES >> 8
 
 
 def slice_of_key(bucket_id: int, key: bytes) -> int:
-    """All versions of a key are in one slice, so that one steward keeps their order."""
+    """Return the slice (work partition) of an object key. All versions of a key are in the same slice, so that a single
+    steward processes them in order."""
     return blake3(bucket_id.to_bytes(8) + key).digest(1)[0] % SLICES
 
 
 class Share(msgspec.Struct, frozen=True, array_like=True):
-    """The slices that a steward holds under one epoch."""
+    """The slices (work partitions) that a steward owns, as a bit mask, and the `epoch` that fences this assignment."""
 
     epoch: int
     slices: int = ALL_SLICES
@@ -53,7 +58,7 @@ class Share(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def fraction(self) -> float:
-        """The share's part of all work."""
+        """The fraction of all slices that this share contains."""
         return self.slices.bit_count() / SLICES
 
 
@@ -61,7 +66,8 @@ NO_SHARE = Share(0, 0)
 
 
 class HeldShare(msgspec.Struct, frozen=True, array_like=True):
-    """A steward, its share, and the state time of its last renewal, or of the end of its rest."""
+    """A steward (`holder`) and its share of the work. `renewed_ms` is the state time of its last renewal, or of the end
+    of its idle pause."""
 
     holder: str
     share: Share
@@ -69,10 +75,11 @@ class HeldShare(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Obstacles(NamedTuple):
-    """Why some work waits. The reasons of two stewards may differ, for example if only one host reaches a target.
+    """The reasons why background work is blocked. They may differ between stewards, for example if only one host can
+    reach a target.
 
-    `summary` is for the operator, and is empty if nothing waits. `slices` has the slices that wait for each reason. It
-    is empty if the summary applies to all slices.
+    `summary` is for the operator, and is empty if nothing is blocked. `slices` maps each reason to the slices that it
+    blocks. It is empty if the summary applies to all slices.
     """
 
     summary: str
@@ -83,7 +90,8 @@ class Obstacles(NamedTuple):
         return self.slices or ({self.summary: ALL_SLICES} if self.summary else {})
 
     def of(self, share: Share) -> str | None:
-        """The reason of a share, which is empty if the share does not wait. None if its slices differ in that."""
+        """Return the reason why a share's work is blocked, or an empty string if it is not blocked. Returns None if its
+        slices have different reasons."""
         for text, slices in self.by_text.items():
             if slices & share.slices:
                 return None if share.slices & ~slices else text

@@ -1,6 +1,6 @@
-"""Targets: the places outside the cluster that operators allow it to send to.
+"""Targets: the external destinations to which operators allow the cluster to send notifications or replicas.
 
-Members below level 3 lack them. A target's credentials are sealed by an API process, so members cannot read them.
+They require feature level 3. An API process encrypts a target's credentials, so members cannot read them.
 """
 
 from typing import ClassVar, Literal
@@ -10,10 +10,11 @@ import msgspec
 from cluster.limits import KIB
 
 TARGETS_MAX = 100
-"""Targets of a cluster. The steward keeps connections to each, and one query returns them all."""
+"""The maximum number of targets in a cluster. The steward keeps connections to each, and a single query returns them
+all."""
 
 TARGET_BYTES_MAX = 32 * KIB
-"""An encoded target. It has room for a dozen certificates."""
+"""The maximum size of an encoded target. It is large enough for a dozen certificates."""
 
 TARGET_NAME_BYTES_MAX = 64
 
@@ -22,25 +23,25 @@ ALL_ACCOUNTS = "*"
 type TargetKind = Literal["webhook", "kafka", "nats", "amqp", "s3", "redis"]
 
 ADDED_TARGET_KINDS = {"redis": 5}
-"""The feature level of each kind that is younger than the commands on targets."""
+"""The feature level that introduced each target kind that was added later than the target commands."""
 
 type MessageFormat = Literal["aws", "minio"]
 
 LOSSES = ("encryption", "tags", "lock", "headers")
-"""What an operator may allow the replicas at a target to lack."""
+"""The object properties that an operator may allow replication to drop for a target."""
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):
-    """A receiver of notifications, or (`s3`) of the replicas of objects.
+    """An external destination for notifications, or (kind `s3`) for replicated objects.
 
-    `url` has no credentials. `user` is a login name or an access key. `sealed` has the secrets and the client's
-    certificate. `ca` has the authorities to trust, as PEM text. The buckets of `accounts` may use the target without an
-    operator's help. Apply sets `revision` at each change, and `created_ms`. `blocks` is that of the target's
-    subscriptions, and never changes. `format` is the format of the messages for notifications.
+    `url` has no credentials. `user` is a login name or an access key. `sealed` has the encrypted secrets and client
+    certificate. `ca` has the CA certificates to trust, as PEM text. The buckets of `accounts` may use the target
+    without an operator's help. The state machine sets `created_ms`, and sets `revision` at each change. `blocks`
+    applies to all subscriptions of the target, and never changes. `format` is the format of the notification messages.
 
     Only for `s3`: `url` is the endpoint, which has the `bucket` in a `region`. `bytes_per_s` limits the bandwidth,
-    unless it is 0. With `virtual_host`, requests name the bucket in the host instead of the path. `losses` are those of
-    `LOSSES` that the operator allows.
+    unless it is 0. With `virtual_host`, requests have the bucket in the host name instead of the path. `losses` lists
+    the entries of `LOSSES` that the operator allows.
     """
 
     name: str

@@ -1,10 +1,11 @@
-"""The rule of durability: which sets of disks keep a chunk through the loss of any one zone. Pure.
+"""The durability rule: on which sets of disks a chunk survives the loss of any one zone. Does no I/O.
 
-The writer, the state machine, the steward and the commands on disks all decide by `Zones`.
+The writer, the state machine, the steward and the disk commands all use `Zones`.
 
 Rules:
-* A cluster has the zones of all its disks that were not removed. A disk that is down, full, draining or without weight
-  keeps its zone in the count, so that no failure weakens the rule.
+
+* A cluster has the zones of all its disks that were not removed. The zone of a disk that is down, full, draining or
+  without weight still counts, so that no failure weakens the rule.
 * With three zones or more, a chunk must survive the loss of any one zone.
 * With fewer zones, each disk counts as a zone of its own. Otherwise the loss of one of two zones would stop all writes.
   A writer still waits for both of two zones while both work (`api.core.data.chunk_upload`).
@@ -19,10 +20,10 @@ from typing import Self
 from metaraft.protocol.model import Coded, Disk, Scheme
 
 ZONES_MIN = 3
-"""From this number of zones on, a chunk must survive the loss of a whole zone."""
+"""The number of zones from which a chunk must survive the loss of an entire zone."""
 
 ZONES_LEVEL = 3
-"""The feature level from which apply checks zones. Releases that do not know it count only disks."""
+"""The feature level from which the state machine checks zones for durability. Older releases count only disks."""
 
 
 class Zones:
@@ -39,65 +40,75 @@ class Zones:
         self._pools = pools or {}
         self.count = len(set(by_disk.values()))
         self._counts_zones = self.count >= zones_min
-        self._zone_counts: dict[int, int] = {}  # by pool
+        self._zone_counts: dict[int, int] = {}  # number of zones, by pool
 
     @classmethod
     def of(cls, disks: Iterable[Disk]) -> Self:
-        """The zones of the registered disks."""
+        """Build the zones from the registered disks, ignoring removed disks."""
         used = [disk for disk in disks if disk.state != "removed"]
         return cls({disk.disk_id: disk.zone for disk in used}, {disk.disk_id: disk.pool for disk in used if disk.pool})
 
     def pool(self, pool: int) -> Set[bytes]:
-        """The disks on which the chunks of a pool belong. A pool without disks has those of pool 0."""
+        """Return the ids of the disks on which the chunks of a pool belong. A pool without disks uses the disks of pool
+        0."""
         own = {disk_id for disk_id, number in self._pools.items() if number == pool}
         return own or self.by_disk.keys() - self._pools.keys()
 
     def is_durable(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-        """Whether a chunk on these disks may be acknowledged: they are a write quorum, and survive a loss.
+        """Return whether a chunk on these disks may be acknowledged: they form a write quorum, and the chunk survives
+        the loss of any zone.
 
-        For a coded scheme: whether a writer that has only these disks can make a stripe durable.
+        For an erasure-coded scheme, return whether a writer that has only these disks can make a stripe durable.
         """
         counted = self.by_disk.keys() & holders
         return len(counted) >= scheme.write_quorum and (scheme.disks == 1 or self.survives(counted))
 
     def keeps(self, scheme: Scheme, holders: Sequence[Iterable[bytes]]) -> bool:
-        """Whether a stored chunk is durable. `holders` has the disks of its replicas, or those of each fragment."""
+        """Return whether a stored chunk is durable. `holders` has one entry with the disks of its replicas, or one
+        entry for each fragment."""
         if isinstance(scheme, Coded):
             return self.is_stripe_durable(scheme, holders)
         return self.is_durable(scheme, holders[0])
 
     def survives(self, holders: Iterable[bytes]) -> bool:
-        """Whether a replica remains, whichever zone is lost."""
+        """Return whether at least one replica on these disks survives the loss of any one zone."""
         counted = self.by_disk.keys() & holders
         return len(self._zones_of(counted) if self._counts_zones else counted) > 1
 
     def is_stripe_durable(self, scheme: Coded, holders: Sequence[Iterable[bytes]]) -> bool:
-        """Whether k distinct fragments remain, whichever zone is lost. `holders` has the disks of each fragment."""
+        """Return whether k distinct fragments survive the loss of any one zone. `holders` has the disks of each
+        fragment."""
         return self.worst_loss(holders)[1] >= scheme.k
 
     def worst_loss(self, holders: Sequence[Iterable[bytes]]) -> tuple[str | bytes, int]:
-        """The `domain` whose loss leaves the fewest distinct fragments of a stripe, and their number."""
+        """Return the failure domain whose loss leaves the fewest distinct fragments of a stripe, and the number of
+        fragments left."""
         domains = [{self.domain(disk_id) for disk_id in disks if disk_id in self.by_disk} for disks in holders]
         only_in = Counter(domain for some in domains if len(some) == 1 for domain in some)
         worst, lost = max(only_in.items(), key=lambda item: item[1], default=("", 0))
         return worst, sum(map(bool, domains)) - lost
 
     def domain(self, disk_id: bytes) -> str | bytes:
-        """What is lost together with a disk: its zone, or only the disk if the zones are too few."""
+        """Return the failure domain of a disk: its zone, or the disk itself if the cluster has too few zones."""
         return self.by_disk[disk_id] if self._counts_zones else disk_id
 
     def carries(self, scheme: Coded, disk_ids: Iterable[bytes]) -> bool:
-        """Whether a stripe can be durable on these disks with one fragment on a disk, so at most m in a zone."""
+        """Return whether these disks can store a complete, durable stripe, with one fragment per disk and at most m per
+        zone."""
         return self.fragments_max(scheme, disk_ids) >= scheme.disks
 
     def fragments_max(self, scheme: Coded, disk_ids: Iterable[bytes]) -> int:
-        """The most fragments that these disks have of a stripe that is whole and durable."""
+        """Return how many fragments of a durable stripe these disks can store, with one fragment per disk and at most m
+        per zone."""
         per_domain = Counter(map(self.domain, self.by_disk.keys() & disk_ids))
         return sum(min(disks, scheme.m) for disks in per_domain.values())
 
     def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-        """Whether replicas share a zone although their pool has an additional zone for one of them. A missing replica
-        is expected in an additional zone, because the last replicas of a new chunk arrive after its commit."""
+        """Return whether replicas of a chunk share a zone although its pool has an unused zone.
+
+        A missing replica is assumed to go to a new zone, because the last replicas of a new chunk arrive after its
+        commit.
+        """
         counted = self.by_disk.keys() & holders
         missing = max(0, scheme.disks - len(counted))
         if scheme.pool not in self._zone_counts:

@@ -1,4 +1,4 @@
-"""Reads the record of backups. Pure reads."""
+"""Answers the query for the backup records. Only reads rows."""
 
 from metaraft.protocol.queries.backups import BackupsFound, ListBackups
 from metaraft.rows.backups import all_backups, without_abandoned

@@ -1,8 +1,9 @@
-"""Lists bucket snapshots, the objects and versions at a point, and the differences between two points. Pure reads.
+"""Lists bucket snapshots, the objects and versions in a past state of a bucket, and the differences between two states.
+Only reads rows.
 
-Rows that a view does not show count towards `rows_max`. So a page may end at such a row, within the versions of a key
-and before the key's common prefix was listed. Its `next_after` then has a NUL after the key, as in `list_objects`. In a
-listing of objects the revision of that row follows the NUL.
+Rows that a view hides also count towards `rows_max`. So a page may end at such a row, within the versions of a key and
+before the key's common prefix was listed. Its `next_after` then has a NUL after the key, as in `list_objects`. In a
+listing of objects, the revision of that row follows the NUL.
 """
 
 from itertools import islice
@@ -65,7 +66,7 @@ _ROWS_PER_SUMMARY = 8
 
 
 def get_snapshots(rows: Reader, bucket: Bucket, _query: GetSnapshots, _rows_max: int) -> SnapshotsFound:
-    """The summary and all snapshots of a bucket. `SNAPSHOTS_MAX` limits the rows that this reads."""
+    """Return the summary and all snapshots of a bucket. `SNAPSHOTS_MAX` bounds the number of rows read."""
     listed = tuple(
         ListedSnapshot(one, preserved_usage(rows, preserved_usage_key(bucket, one.revision, one.revision)))
         for one in snapshots_of(rows, bucket)
@@ -76,14 +77,14 @@ def get_snapshots(rows: Reader, bucket: Bucket, _query: GetSnapshots, _rows_max:
 def list_snapshot_summaries(
     rows: Reader, space: int, query: ListSnapshotSummaries, rows_max: int
 ) -> SnapshotSummariesFound:
-    """One page of summaries."""
+    """Return one page of per-bucket snapshot summaries."""
     start = bucket_key(space, min(max(query.after, 0), REVISION_MAX), Kind.TIMELINE) + b"\x00"
     limit = max(rows_max // _ROWS_PER_SUMMARY, 1)
     page = list(islice(rows.scan(start, successor(space_key(space, Kind.TIMELINE))), limit + 1))
     pasts = []
     for key, value in page[:limit]:
         row = rows.get(prefix(Kind.BUCKET) + key[1:])
-        assert row is not None, "a timeline is deleted with its bucket"
+        assert row is not None, "a snapshot timeline row must belong to an existing bucket"
         pasts.append(_summary(rows, decode_bucket(row), decode_timeline(value)))
     return SnapshotSummariesFound(tuple(pasts), pasts[-1].bucket.bucket_id if len(page) > limit else None)
 
@@ -106,7 +107,7 @@ _NUL = b"\x00"
 
 
 def list_view_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsFound:
-    """As `list_objects`, in a view."""
+    """Return one page of the objects in a past state of a bucket. Works like `list_objects`."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, revision = query.after.encode().partition(_NUL)
     is_within = revision.isdigit() and len(revision) <= len(str(REVISION_MAX))
@@ -141,7 +142,7 @@ def list_view_objects(view: View, query: ListObjects, rows_max: int) -> ObjectsF
 
 
 def list_view_versions(view: View, query: ListVersions, rows_max: int) -> VersionsFound:
-    """As `list_versions`, in a view."""
+    """Return one page of the versions in a past state of a bucket. Works like `list_versions`."""
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker, nul, _ = query.after_key.encode().partition(_NUL)
     revision = marker_revision(view, marker, query)
@@ -177,13 +178,14 @@ def list_view_versions(view: View, query: ListVersions, rows_max: int) -> Versio
 
 
 def _value_then(view: View, step: Step) -> bytes:
-    """The encoded version of a step, with the tags, ACL and lock that it had."""
-    assert step.value is not None, "the view shows this version"
+    """Return the encoded version of `step`, with the tags, ACL and lock that it had at the time of the view."""
+    assert step.value is not None, "the version must be visible in this view of the bucket"
     return encode_row(view.version((step.row_key, step.value))) if view.has_former else step.value
 
 
 def _span(view: View, prefix: bytes, delimiter: bytes, marker: bytes, revision: int | None) -> Span | None:
-    """The rows after a version of the key `marker`, or after all its versions."""
+    """Return the range of rows that follow the version `revision` of the key `marker`, or all its versions if
+    `revision` is None."""
     if revision is None:
         return span_after(view.base, prefix, delimiter, marker)
     row_key = version_key(view.base + marker + _NUL, min(max(revision, 0), REVISION_MAX))
@@ -191,7 +193,8 @@ def _span(view: View, prefix: bytes, delimiter: bytes, marker: bytes, revision: 
 
 
 def diff_bucket(rows: Reader, bucket: Bucket, query: DiffBucket, rows_max: int) -> DiffFound | Failed:
-    """The page that `query` requests. Each key costs up to four rows: one of each kind in each view."""
+    """Return one page of the keys that differ between two states of a bucket. Each key costs up to four row reads: a
+    live row and a preserved row in each state."""
     old, new = (view_at(rows, bucket, point) for point in (query.old, query.new))
     if isinstance(old, Failed):
         return old

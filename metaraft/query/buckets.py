@@ -1,4 +1,4 @@
-"""Lists a page of the buckets, with their usage and their settings if the query asks for them. Pure reads."""
+"""Lists a page of the buckets, with their usage and their settings if the query requests them. Only reads rows."""
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
@@ -10,7 +10,7 @@ from metaraft.rows.schema import Kind, Reader, bucket_key, name_key, prefix, set
 
 
 def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -> BucketsFound:
-    """The page that `query` requests, from the rows of at most `rows_max` buckets."""
+    """Return one page of buckets, reading the rows of at most `rows_max` buckets."""
     limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
     if len(query.prefix) > BUCKET_NAME_CHARACTERS_MAX:
         return BucketsFound((), more=False)
@@ -24,7 +24,7 @@ def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -
             break
         name = decode_name(value)
         row = rows.get(bucket_key(name.space, name.bucket_id))
-        assert row is not None, "a NAME row names a bucket that exists"
+        assert row is not None, "a bucket name row must refer to an existing bucket"
         bucket = decode_bucket(row)
         if query.owner is None or bucket.owner == query.owner:
             if len(buckets) == limit:
@@ -44,8 +44,11 @@ def list_buckets(rows: Reader, _space: int, query: ListBuckets, rows_max: int) -
 
 
 def _settings(rows: Reader, buckets: list[Bucket], names: tuple[str, ...]) -> tuple[dict[str, bytes], ...] | None:
-    """The settings of each bucket, or None if they are too large for a page. Most buckets have none, so the buckets are
-    taken in the order of their rows, in which one seek passes all of those."""
+    """Return the requested settings of each bucket, or None if they are too large for one page.
+
+    Most buckets have no settings. The buckets are therefore visited in row order, so that one seek skips all
+    consecutive buckets without settings.
+    """
     begins = [setting_key(bucket.space, bucket.bucket_id, "") for bucket in buckets]
     found: dict[bytes, dict[str, bytes]] = {}
     size, stop, next_key = 0, successor(prefix(Kind.SETTING)), b""

@@ -1,7 +1,7 @@
-"""Reads of all chunks in a space and of all references to them, for comparison with the disks. Pure reads.
+"""Lists all chunks in a space and all references to them, so that they can be compared with the disks. Only reads rows.
 
 A page of references may end within an object, so the size of a page does not depend on the size of any object. The
-cursor names a row, and says how many parts of that row were already listed.
+cursor consists of a row key and the number of parts of that row that were already listed.
 """
 
 import struct
@@ -62,16 +62,19 @@ from metaraft.rows.schema import (
 )
 
 CHUNKS_MAX = 1000
-"""Chunks in one response: about 100 KB, read in about 2 ms."""
+"""The maximum number of chunks in one response. That is about 100 KB, and takes about 2 ms to read."""
 
 SEARCHED_MAX = 2000
-"""Rows that a search reads for one response (other reads wait for some milliseconds)."""
+"""The maximum number of rows that a chunk search reads for one response. It delays other reads by a few
+milliseconds."""
 
 REFERENCES_MAX = 10_000
-"""References in one response (about 350 KB). Only the last part of a response may exceed this limit."""
+"""The maximum number of chunk references in one response (about 350 KB). Only the last part in a response may exceed
+this limit."""
 
 PARTS_MAX = 2000
-"""Rows read for one response: parts, and objects without chunks (about 4 ms)."""
+"""The maximum number of rows (parts, and objects without chunks) that are read for one page of references. Reading them
+takes about 4 ms."""
 
 _SPACE_BYTES = len(space_key(0))
 _UPLOAD_TAIL_BYTES = 1 + UPLOAD_ID_BYTES
@@ -87,10 +90,10 @@ type _Part = tuple[Scheme, tuple[ChunkRef, ...]]
 
 
 def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> ChunksFound | Failed:
-    """A page of the chunks that are referenced, with registered disks as holders. A stripe is listed at the row of its
-    first fragment, and each of its fragments counts against the limit."""
+    """Return one page of the referenced chunks, with the registered disks that store them. A stripe is listed at the
+    row of its first fragment, and each of its fragments counts against the limit."""
     if len(query.cursor) not in (0, SCHEME_BYTES + CHUNK_ID_BYTES):
-        return refused("BadQuery", "the cursor is not one that was given")
+        return refused("BadQuery", "the cursor is invalid; use the cursor of the previous page")
     left = min(max(query.limit, 1), CHUNKS_MAX)
     if query.disks or query.lacking:
         return _search(rows, space, query, left, min(rows_max, SEARCHED_MAX))
@@ -120,7 +123,8 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
 
 
 def _chunk_rows(rows: Reader, space: int, query: ListChunks) -> Iterator[tuple[bytes, bytes]]:
-    """The rows after the cursor. A slice is one range of rows under each scheme."""
+    """Yield the chunk rows after the query's cursor, limited to its slice if it has one. A slice is one range of rows
+    under each scheme."""
     begin = space_key(space, Kind.CHUNK)
     if query.slice_number is None:
         yield from scan_after(rows, begin, query.cursor)
@@ -132,7 +136,8 @@ def _chunk_rows(rows: Reader, space: int, query: ListChunks) -> Iterator[tuple[b
 
 
 def _search(rows: Reader, space: int, query: ListChunks, left: int, rows_max: int) -> ChunksFound:
-    """A page of a search. A stripe that lacks fragments is listed at the row of the first one that it lacks."""
+    """Return one page of the chunks that are on the query's `disks` or are `lacking` files. A stripe that lacks
+    fragments is listed at the row of its first missing fragment."""
     registered = {disk.disk_id for disk in disks_of(rows) if disk.state != "removed"}
     counting, wanted = registered.difference(query.absent), {*query.disks}
     schemes = {scheme: parse_scheme(scheme) for scheme in chunk_schemes(rows, space)}
@@ -168,7 +173,7 @@ def get_slice_scans(rows: Reader, space: int, query: GetSliceScans, _rows_max: i
 
 
 def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> NamedChunksFound:
-    """The referenced chunks for as many of the ids as fit into a response."""
+    """Look up the referenced chunks for as many of the query's ids as fit into one response."""
     registered, schemes = RegisteredDisks(rows), chunk_schemes(rows, space)
     found: dict[tuple[bytes, bytes], ListedChunk] = {}
     answered = files = 0
@@ -181,7 +186,8 @@ def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> 
                 if chunk.count:
                     found[scheme, name] = _listed(scheme, name, chunk, registered)
                 continue
-            for chunk_id in (name,) if chunk is None else (name, chunk.stripe):  # a fragment's file may be an object
+            # The id of a fragment may also be the id of another chunk.
+            for chunk_id in (name,) if chunk is None else (name, chunk.stripe):
                 if (stripe := _stripe(rows, space, scheme, chunk_id)) is not None and stripe.count:
                     found[scheme, chunk_id] = _listed_stripe(rows, space, scheme, chunk_id, stripe, registered)
                     files += len(stripe.fragments)
@@ -204,7 +210,7 @@ def _listed_stripe(
     rows: Reader, space: int, in_key: bytes, chunk_id: bytes, stripe: Stripe, registered: Container[bytes]
 ) -> ListedChunk:
     scheme = parse_scheme(in_key)
-    assert isinstance(scheme, Coded), "only coded schemes have stripes"
+    assert isinstance(scheme, Coded), "a stripe must have an erasure-coded scheme"
     listed = listed_stripe(rows, space, scheme, chunk_id, stripe, registered).fragments
     fragments = tuple(ListedChunk(scheme, one.fragment_id, one.size, one.holders) for one in listed)
     holders = tuple(dict.fromkeys(disk_id for one in listed for disk_id in one.holders))
@@ -212,15 +218,15 @@ def _listed_stripe(
 
 
 def _is_counted_elsewhere(rows: Reader, space: int, schemes: list[bytes], position: bytes) -> bool:
-    """Whether another row accounts for this chunk, whose files all schemes share. That is a row with references, or an
-    unreferenced row under a scheme that sorts earlier."""
+    """Return whether the row of another scheme already accounts for this chunk, whose files all schemes share. That is
+    the case for a row with references, and for an unreferenced row under a scheme that sorts earlier."""
     own, chunk_id = position[:SCHEME_BYTES], position[SCHEME_BYTES:]
     others = ((scheme, rows.get(chunk_key(space, scheme, chunk_id))) for scheme in schemes if scheme != own)
     return any(row is not None and (scheme < own or decode_chunk(row).count) for scheme, row in others)
 
 
 def count_garbage(rows: Reader, space: int, query: CountGarbage, rows_max: int) -> GarbageCounted:
-    """Count a page of ZERO rows. The cursor is the first row of the next page."""
+    """Count one page of unreferenced chunks (ZERO rows). The returned cursor is the first row of the next page."""
     found = rows.scan(space_key(space, Kind.ZERO) + query.cursor, zero_key(space, query.before, b"", b""))
     keys = [key for key, _ in islice(found, rows_max + 1)]
     oldest = int.from_bytes(keys[0][_SPACE_BYTES : -SCHEME_BYTES - CHUNK_ID_BYTES]) if keys else None
@@ -229,15 +235,15 @@ def count_garbage(rows: Reader, space: int, query: CountGarbage, rows_max: int) 
 
 
 def list_references(rows: Reader, space: int, query: ListReferences, rows_max: int) -> ReferencesFound | Failed:
-    """A page of the versions and uploads, with the chunks of their parts."""
+    """Return one page of versions and uploads, with the ids of the chunks that they reference."""
     if query.prefix and (reason := invalid_key(query.prefix, query.prefix.encode())):
-        return refused("BadQuery", f"no key begins with this prefix: {reason}")
+        return refused("BadQuery", f"the prefix is not valid in an object key: {reason}")
     position, listed = b"", 0
     if query.cursor:
         position = query.cursor[_CURSOR.size :]
         kinds = tuple(space_key(space, kind) for kind in _WITH_PARTS)
         if len(query.cursor) > _CURSOR_BYTES_MAX or not position.startswith(kinds):
-            return refused("BadQuery", "the cursor is not one that was given")
+            return refused("BadQuery", "the cursor is invalid; use the cursor of the previous page")
         (listed,) = _CURSOR.unpack_from(query.cursor)
     budget = _Budget(min(max(query.limit, 1), REFERENCES_MAX), min(rows_max, PARTS_MAX))
     found: list[Reference] = []
@@ -260,17 +266,17 @@ def list_references(rows: Reader, space: int, query: ListReferences, rows_max: i
 
 
 def all_references(rows: Reader, space: int) -> Iterator[Reference]:
-    """All pages of `list_references`, for the rows of a backup file."""
+    """Yield all chunk references in `rows` by paging through `list_references`. Used for the rows of a backup file."""
     cursor: bytes | None = b""
     while cursor is not None:
         page = list_references(rows, space, ListReferences(cursor), PARTS_MAX)
-        assert isinstance(page, ReferencesFound), "the cursor is one that was given"
+        assert isinstance(page, ReferencesFound), "the cursor of a previous page must be accepted"
         yield from page.references
         cursor = page.cursor
 
 
 class _Budget:
-    """The references and rows that are left for one response."""
+    """The number of chunk references and rows that one response may still use."""
 
     def __init__(self, references: int, rows: int) -> None:
         self.references = references
@@ -278,12 +284,13 @@ class _Budget:
 
     @property
     def spent(self) -> bool:
-        """Whether either is used up."""
+        """Whether the references or the rows are used up."""
         return self.references <= 0 or self.rows <= 0
 
 
 def _rows_with_parts(rows: Reader, space: int, query: ListReferences, position: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The rows of versions, of uploads and of ended versions, starting at a row key."""
+    """Yield the rows of versions, of uploads and of versions that only snapshots retain, starting at the row key
+    `position`."""
     for kind in _WITH_PARTS:
         begin = space_key(space, kind)
         if query.bucket_id:
@@ -294,10 +301,11 @@ def _rows_with_parts(rows: Reader, space: int, query: ListReferences, position: 
 
 
 def _parts(rows: Reader, space: int, key: bytes, value: bytes, skip: int) -> tuple[Reference, Iterator[_Part]]:
-    """A version or upload as a `Reference` without chunks, and its parts after the first `skip`."""
+    """Decode the row of a version or upload. Returns a `Reference` without chunk ids, and an iterator over its parts
+    after the first `skip`."""
     bucket_id = int.from_bytes(key[_SPACE_BYTES:VERSION_HEAD_BYTES], "big")
     row = rows.get(bucket_key(space, bucket_id))
-    assert row is not None, "a bucket with versions or uploads is not deleted"
+    assert row is not None, "a version or upload must belong to an existing bucket"
     bucket = decode_bucket(row)
     if key[0] == Kind.UPLOAD:
         name, upload_id = key[VERSION_HEAD_BYTES:-_UPLOAD_TAIL_BYTES], key[-UPLOAD_ID_BYTES:]
@@ -329,7 +337,7 @@ def _parts(rows: Reader, space: int, key: bytes, value: bytes, skip: int) -> tup
 def _read_parts(rows: Reader, space: int, upload_id: bytes, numbers: list[int]) -> Iterator[_Part]:
     for number in numbers:
         part = find_part(rows, space, upload_id, number)
-        assert part is not None, "the parts of a version or upload have rows"
+        assert part is not None, "every part of a version or upload must have a row"
         yield part.scheme, part.chunks
 
 

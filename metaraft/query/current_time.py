@@ -1,6 +1,7 @@
-"""Shows the present time to queries for due work. The rows of an idle cluster have a time that is minutes old.
+"""Advances the stored clock to the current time, for queries that report ages or due work. The time stored in the rows
+of an idle cluster may be minutes old.
 
-This time decides nothing: the command that does the work brings its own reading of the clock.
+No stored result depends on this estimate, because the command that does the work carries its own clock reading.
 """
 
 from collections.abc import Iterator
@@ -12,7 +13,7 @@ from metaraft.rows.schema import STATE_KEY, Reader
 
 
 class RowsAtPresent:
-    """A `Reader` whose clocks have advanced by the time since the last entry."""
+    """A `Reader` that returns the stored clocks advanced by the time that has elapsed since the last log entry."""
 
     def __init__(self, rows: Reader, elapsed_ms: int) -> None:
         self._rows = rows

@@ -1,6 +1,5 @@
-"""Answers queries from the rows: one function for each type of query. Pure reads over a `rows.Reader`, which is one
-read transaction.
-"""
+"""Dispatches each query to the function for its type. The functions only read from a `rows.Reader`, which is one read
+transaction."""
 
 from typing import Any, NamedTuple, cast
 
@@ -94,9 +93,12 @@ _decode_under_replicated = msgspec.msgpack.Decoder(UnderReplicated).decode
 
 
 class Answer(NamedTuple):
-    """An encoded `QueryResult`, the access revision of the rows that it was read from, and what has changed since the
-    access revision of the request. With `can_wait`, the client prefers a later answer that has changes. With
-    `needs_entry`, the query names a time that can be read once the log has a later entry."""
+    """An encoded `QueryResult`, with the access revision at which it was read and the access changes since the revision
+    in the request.
+
+    `can_wait` means that the result of a long poll is empty, so the member may delay its response. `needs_entry` means
+    that the query refers to a time that can only be read once the log has a later entry.
+    """
 
     encoded: bytes
     access_revision: int
@@ -106,10 +108,10 @@ class Answer(NamedTuple):
 
 
 def run_query(rows: Reader, encoded: bytes, rows_max: int, elapsed_ms: int = 0) -> Answer:
-    """The answer to an encoded `QueryRequest`. A query that scans reads at most `rows_max` rows. `elapsed_ms` has
-    passed since the last entry.
+    """Decode a `QueryRequest`, run it and return the encoded result.
 
-    Raises Refused (BadQuery) if the request cannot be decoded, and Corrupt (RowRot) for a corrupt row.
+    A query that scans reads at most `rows_max` rows. `elapsed_ms` is the time since the last log entry. Raises Refused
+    (BadQuery) if the request cannot be decoded, and Corrupt (RowRot) for a corrupt row.
     """
     try:
         request = _decode_request(encoded)
@@ -137,7 +139,9 @@ def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_m
     owners = space_key(space, Kind.OWNER_USAGE)
     for rows_read, (_, value) in enumerate(rows_below(rows, owners)):
         if rows_read == rows_max:
-            return refused("TooManyOwners", f"more than {rows_max} accounts own objects")
+            return refused(
+                "TooManyOwners", f"cannot compute the total usage, because more than {rows_max} accounts own objects"
+            )
         usage = decode_usage(value)
         size, objects = size + usage.bytes, objects + usage.objects
     return queries.buckets.UsageFound(Usage(size, objects), state_of(rows).buckets, find_saving(rows, space))
@@ -151,7 +155,7 @@ def _fill_page(rows: Reader, space: int, query: FillPage, rows_max: int) -> Quer
 
 
 def _no_such_space(space: int) -> Failed:
-    return refused("NoSuchSpace", f"there is no space {space}")
+    return refused("NoSuchSpace", f"the metadata has no space with the id {space}")
 
 
 def _get_space(rows: Reader, space: int, query: queries.chunks.GetSpace, _rows_max: int) -> QueryResult:
@@ -187,7 +191,9 @@ def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, r
     if row is None:
         return _no_such_space(space)
     if len(query.chunk_ids) > rows_max:
-        return refused("TooManyChunks", f"{len(query.chunk_ids)} chunks were asked for; at most {rows_max}")
+        return refused(
+            "TooManyChunks", f"the query lists {len(query.chunk_ids)} chunks, but at most {rows_max} are allowed"
+        )
     schemes = chunk_schemes(rows, space)
     orphans: list[bytes] = []
     known: list[bytes] = []
@@ -218,7 +224,7 @@ def _rehearse(rows: Reader, space: int, query: Rehearse, rows_max: int) -> Query
         else:
             inner = _decode_query(query.query)
             result = encode(_FUNCTIONS[type(inner)](overlay, space, inner, rows_max))
-    except Exception:  # noqa: BLE001 - a client's rows may break any invariant, and must not end the member
+    except Exception:  # noqa: BLE001 - client-supplied rows must not crash the member
         result = encode(
             Failed("unavailable", "ChangedMeanwhile", "the metadata has changed during the check; try again")
         )
@@ -237,7 +243,7 @@ _AT_PRESENT = frozenset(
         ListSnapshotSummaries,
     }
 )
-"""The queries that report ages, or what is due."""
+"""The queries that report ages or due work, and therefore need the clock advanced to the current time."""
 
 _FUNCTIONS: dict[type[Any], QueryFunction] = {
     **FREQUENT,

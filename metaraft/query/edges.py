@@ -1,4 +1,4 @@
-"""Reads of edges, and of what they must evict. Pure reads."""
+"""Answers the queries on edge caches and on the responses that they must evict. Only reads rows."""
 
 from collections.abc import Iterable
 from itertools import islice
@@ -12,7 +12,7 @@ from metaraft.rows.lookups import access_revision, state_of
 from metaraft.rows.schema import Reader
 
 KEYS_MAX = 2000
-"""Changes that one query reads. The buckets with additional changes are evicted as a whole."""
+"""The maximum number of changed keys that one eviction query reads. Buckets with more changes are evicted entirely."""
 
 
 def list_edges(rows: Reader, _space: int, query: ListEdges, _rows_max: int) -> EdgesFound:
@@ -21,7 +21,8 @@ def list_edges(rows: Reader, _space: int, query: ListEdges, _rows_max: int) -> E
 
 
 def read_evictions(rows: Reader, space: int, query: ReadEvictions, _rows_max: int) -> EvictionsFound:
-    """The tags of changed keys and of purged buckets."""
+    """Return the cache tags of the keys that have changed, and of the buckets that were purged, since the query's
+    revision."""
     after, revision, changed_feeds = query.after, newest_revision(rows, space), changed_feeds_of(rows, space)
     if not 0 < after <= revision or after < changed_feeds.dropped:
         return EvictionsFound(revision, None)

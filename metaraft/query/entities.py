@@ -1,4 +1,4 @@
-"""Reads of users, groups, roles and policies, for their administration. Pure."""
+"""Answers the administrative queries on users, groups, roles and policies. Only reads rows."""
 
 from collections.abc import Iterable
 
@@ -59,7 +59,7 @@ def _no_entity(entity: Entity) -> Failed:
 
 
 def get_entity(rows: Reader, _space: int, query: GetEntity, _rows_max: int) -> QueryResult:
-    """An entity and what belongs to it."""
+    """Return an IAM entity with its groups, policies, permissions boundary and instance profiles."""
     entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
         return _no_entity(query.entity)
@@ -82,7 +82,7 @@ def get_entity(rows: Reader, _space: int, query: GetEntity, _rows_max: int) -> Q
 
 
 class _Page:
-    """A page of entities, limited in their number and size, and in the rows read."""
+    """Collects one page of IAM entities, with limits on their number, their total size and the rows read."""
 
     def __init__(self, limit: int, rows_max: int) -> None:
         self._left = min(max(limit, 1), LIST_LIMIT_MAX)
@@ -96,7 +96,7 @@ class _Page:
         return self._left <= 0 or self._rows_left <= 0 or self._bytes_left <= 0
 
     def add(self, entity: AnyEntity, path: str = "") -> None:
-        """Add an entity that was read, if its path begins with `path`."""
+        """Count an entity as read, and add it to the page if its path begins with `path`."""
         self._rows_left -= 1
         if entity.path.startswith(path):
             shown = entity if isinstance(entity, Group) else msgspec.structs.replace(entity, tags={})
@@ -105,7 +105,7 @@ class _Page:
             self._bytes_left -= len(msgspec.msgpack.encode(shown))
 
     def result(self, next_after: str | None) -> EntitiesFound:
-        """The page."""
+        """Return the collected entities as a query result."""
         return EntitiesFound(
             users=tuple(one for one in self._found if isinstance(one, User)),
             groups=tuple(one for one in self._found if isinstance(one, Group)),
@@ -117,7 +117,7 @@ class _Page:
 
 
 def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int) -> QueryResult:
-    """A page of an account's entities of one kind, by name."""
+    """Return one page of an account's IAM entities of one kind, sorted by name."""
     page = _Page(query.limit, rows_max)
     if not is_possible(query.account):
         return page.result(None)
@@ -126,28 +126,28 @@ def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int)
         if page.is_full:
             return page.result(last)
         entity = entity_by_id(rows, query.kind, decode_name(value))
-        assert entity is not None, "a name leads to an entity"
+        assert entity is not None, "an IAM name row must refer to an existing entity"
         page.add(entity, query.path)
         last = name
     return page.result(None)
 
 
 def _names_after(rows: Reader, start: bytes, after: str) -> Iterable[tuple[str, bytes]]:
-    """The names that follow `after` in a list, with the values of their rows."""
+    """Return the entity names under the row prefix `start` that sort after `after`, each with the value of its row."""
     if feature_level(rows) < IGNORED_CASE_LEVEL:
         return ((key[len(start) :].decode(), value) for key, value in scan_after(rows, start, _cursor(after)))
-    # The rows are in byte order, so all names are read. The quotas limit them to 10,000.
+    # The rows are sorted by bytes, not case-insensitively, so all names must be read. The quotas limit them to 10,000.
     names = sorted((name_order(key[len(start) :].decode()), value) for key, value in scan_after(rows, start, b""))
     return ((order[1], value) for order, value in names if order > name_order(after))
 
 
 def list_members(rows: Reader, _space: int, query: ListMembers, rows_max: int) -> QueryResult:
-    """A page of a group's users, or of the users, groups and roles that use a policy."""
+    """Return one page of a group's users, or of the users, groups and roles that use a policy."""
     entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
         return _no_entity(query.entity)
     if not isinstance(entity, Group | ManagedPolicy):
-        return refused("BadQuery", f"a {query.entity.kind} has no members")
+        return refused("BadQuery", f"only groups and policies have members to list, but this is a {query.entity.kind}")
     is_group = isinstance(entity, Group)
     start = members_key(id_of(entity)) if is_group else uses_key(id_of(entity), boundary=query.boundaries)
     page, last = _Page(query.limit, rows_max), ""
@@ -161,12 +161,13 @@ def list_members(rows: Reader, _space: int, query: ListMembers, rows_max: int) -
 
 
 def _cursor(after: str) -> bytes:
-    """A cursor as a position among names or ids. A cursor that is longer than any name or id is truncated."""
+    """Encode a client's cursor as a position among names or ids. A cursor that is longer than any name or id is
+    truncated."""
     return after.partition("\x00")[0].encode()[:256]
 
 
 def get_policy_document(rows: Reader, _space: int, query: GetPolicyDocument, _rows_max: int) -> QueryResult:
-    """The document of an inline policy, or of a version of a managed one."""
+    """Return the document of an inline policy, or of a version of a managed policy."""
     entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
         return _no_entity(query.entity)
@@ -185,7 +186,7 @@ def get_policy_document(rows: Reader, _space: int, query: GetPolicyDocument, _ro
 
 
 def list_access_keys(rows: Reader, _space: int, query: ListAccessKeys, _rows_max: int) -> QueryResult:
-    """The access keys of a user, without secrets and policies."""
+    """Return the access keys of a user, without their secrets and policies."""
     user = find_entity(rows, query.user, feature_level(rows))
     if not isinstance(user, User):
         return _no_entity(query.user)

@@ -1,4 +1,5 @@
-"""Reads of change feeds: changes after a cursor, the state of feeds and subscriptions, and watches. Pure reads."""
+"""Answers the queries on change feeds: the changes after a cursor, the state of feeds and subscriptions, and watches.
+Only reads rows."""
 
 from bisect import bisect_left
 
@@ -37,11 +38,12 @@ from metaraft.rows.schema import REVISION_MAX, Reader, space_key
 
 _PAGE_ENTRIES = 250
 _PAGE_CONFIG_BYTES = MIB // 4
-"""A page of feeds ends once it has this many feeds and subscriptions, or bytes of configuration."""
+"""The number of bytes of subscription configurations after which a page of feeds ends. A page also ends after
+`_PAGE_ENTRIES` feeds and subscriptions."""
 
 
 def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> FeedFound:
-    """The feed of a bucket."""
+    """Return the state of a bucket's change feed and its subscriptions."""
     feed = feed_of(rows, bucket.space, bucket.bucket_id) if bucket.feed else None
     if feed is None:
         return FeedFound(bucket, None)
@@ -49,9 +51,9 @@ def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> F
 
 
 def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> FeedsFound | Failed:
-    """A page of the feeds."""
+    """Return one page of the change feeds of all buckets."""
     if not 0 <= query.cursor <= REVISION_MAX:
-        return refused("BadQuery", "the cursor is the id of a bucket")
+        return refused("BadQuery", "the cursor is invalid; it must be a bucket id")
     page: list[FeedState] = []
     now_ms, entries, config_bytes = state_of(rows).date_ms, 0, 0
     for feed in feeds_from(rows, space, query.cursor):
@@ -65,12 +67,13 @@ def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> Fe
 
 
 def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) -> ChangesFound | Failed:
-    """A page of changes. With a prefix it may be empty, although there are more."""
+    """Return one page of the changes in a feed. With a prefix, the page may be empty even though more changes
+    follow."""
     if query.subscription is not None:
         name, generation = query.subscription
         subscription = find_subscription(rows, space, SubscriptionId(query.bucket_id, name))
         if subscription is None or subscription.generation != generation:
-            return refused("SubscriptionChanged", "the subscription has been changed since its follower started")
+            return refused("SubscriptionChanged", "the subscription has been changed since delivery started")
     feed, revision = feed_of(rows, space, query.bucket_id), newest_revision(rows, space)
     if feed is None or feed.state == "off":
         return refused("FeedOff", "the change feed of the bucket is off")
@@ -90,7 +93,8 @@ def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) ->
 
 
 def watch_feeds(rows: Reader, space: int, query: WatchFeeds, _rows_max: int) -> ChangedFeedsFound:
-    """The feeds that have changed, which may be none. The member decides whether to wait."""
+    """Return the feeds that have changed after the query's revision, which may be none. This function does not wait;
+    the member decides whether to delay an empty result."""
     changed_feeds = changed_feeds_of(rows, space)
     changed = tuple(bucket_id for bucket_id, revision in changed_feeds.latest.items() if revision > query.after)
     return ChangedFeedsFound(
@@ -101,7 +105,8 @@ def watch_feeds(rows: Reader, space: int, query: WatchFeeds, _rows_max: int) -> 
 
 
 def _start(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:
-    """The cursor that a query means; below the floor if the feed does not reach back to its time."""
+    """Return the cursor at which a `ReadChanges` query starts. It is below the feed's `floor` if the feed does not
+    reach back to the requested time."""
     since_ms = query.since_ms
     if query.after is not None:
         return feed.floor if query.after == OLDEST else query.after

@@ -1,6 +1,7 @@
-"""The queries of frequent requests, which an API process also answers itself (`metaraft.direct`). Pure reads.
+"""The queries behind frequent requests, which an API process can also answer directly (`metaraft.direct`). Only reads
+rows.
 
-They are apart from `metaraft.query.dispatch`, whose modules would cost each API process 2 MiB.
+They are separate from `metaraft.query.dispatch`, whose imports would cost each API process 2 MiB.
 """
 
 from collections.abc import Callable
@@ -42,16 +43,18 @@ from metaraft.rows.schema import (
 )
 from metaraft.rows.thread_reader import ThreadReader
 
-_SETTING_NAME_CHARACTERS_MAX = 255  # far more than a name may have, and far less than the key of a row
+_SETTING_NAME_CHARACTERS_MAX = 255  # far above the longest valid name, far below the row key limit
 
 type QueryFunction = Callable[[Reader, int, Any, int], QueryResult]
-"""Takes the rows, the space, the query and the most rows to scan."""
+"""A function that answers a query. Its arguments are the rows, the space, the query and the maximum number of rows to
+scan."""
 
 
 def in_bucket(
     read: Callable[[Reader, Bucket, Any, int], QueryResult],
 ) -> QueryFunction:
-    """Wrap the function of a query on a bucket: pass the bucket that the query names, or refuse NoSuchBucket."""
+    """Wrap a query function so that it receives the bucket that the query specifies. The wrapper returns NoSuchBucket
+    if the bucket does not exist."""
 
     def read_in_bucket(rows: Reader, _space: int, query: Any, rows_max: int) -> QueryResult:
         bucket = find_bucket(rows, query.bucket)
@@ -64,7 +67,8 @@ def or_alias(
     read: Callable[[Reader, Bucket, Any, int], QueryResult],
     read_past: Callable[[View, Any, int], QueryResult] | None = None,
 ) -> QueryFunction:
-    """As `in_bucket`, for a query that may name an alias. Without `read_past`, it reads what the bucket has now."""
+    """Wrap a query function like `in_bucket`, but also accept a snapshot alias as the bucket name. An alias is answered
+    by `read_past`, or by `read` on the bucket's current state if `read_past` is None."""
 
     def read_in_bucket(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
         bucket = find_bucket(rows, query.bucket)
@@ -83,7 +87,7 @@ def _no_uploads(view: View, _query: queries.uploads.ListUploads, _rows_max: int)
 
 
 def _paged(read: QueryFunction) -> QueryFunction:
-    """Wrap the function of a listing, so that a slow drive shortens its page."""
+    """Wrap a listing function so that it returns a shorter page when the drive is slow."""
 
     def read_page(rows: Reader, space: int, query: Any, rows_max: int) -> QueryResult:
         page = partial(read, rows, space, query)

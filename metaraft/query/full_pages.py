@@ -1,4 +1,4 @@
-"""Fills a page of a listing by several scans of one read transaction. A member does that in a thread."""
+"""Fills a page of a listing by running several scans in one read transaction. A member runs this in a thread."""
 
 import time
 from collections.abc import Callable
@@ -23,11 +23,12 @@ from metaraft.rows.thread_reader import ThreadReader
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 _SCANS_WITHOUT_THREAD = 16
-"""Bounds the work on rows that no thread reads, such as those of a member whose drive is full."""
+"""The maximum number of scans per page when the rows are not read in a thread, as on a member whose drive is full."""
 
 
 def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Failed]) -> Page | Failed:
-    """The page from the results of `scan`. Raises MayBlock on the event loop of a member."""
+    """Call `scan` repeatedly and merge the results, until the page is full or the time is up. Raises MayBlock if called
+    on a member's event loop."""
     if type(rows) is GapVerifyingReader:
         raise MayBlock
     until = time.monotonic() + min(query.patience_ms / 1000, FILL_S_MAX)
@@ -37,7 +38,8 @@ def fill_page(rows: Reader, query: FillPage, scan: Callable[[Listing], Page | Fa
         pages.append(page)
         left, size = left - page_size(page), size + len(msgspec.msgpack.encode(page))
         is_late = time.monotonic() > until if isinstance(rows, ThreadReader) else len(pages) == _SCANS_WITHOUT_THREAD
-        if page.next_after is None or left <= 0 or is_late or size > PAGE_BYTES_MAX // 2:  # a frame has twice that
+        # An RPC frame holds twice PAGE_BYTES_MAX.
+        if page.next_after is None or left <= 0 or is_late or size > PAGE_BYTES_MAX // 2:
             names = {entries_field(page), "prefixes"} & {*page.__struct_fields__}
             joined = {name: tuple(entry for one in pages for entry in getattr(one, name)) for name in names}
             return msgspec.structs.replace(page, **joined)

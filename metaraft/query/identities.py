@@ -1,7 +1,7 @@
-"""Reads the rules that authorize a request: those of an access key, a role or a bucket. Each read is bounded. Pure.
+"""Reads the access rules that authorize a request: the rules of an access key, a role or a bucket. Only reads rows.
 
-A user has at most 10 groups. The user and each group have at most 10 attached policies, which makes 3 MB with their
-documents.
+The size of each result is bounded. A user has at most 10 groups. The user and each group have at most 10 attached
+policies, which makes 3 MB with their documents.
 """
 
 from collections.abc import Iterable, Iterator
@@ -34,7 +34,7 @@ from metaraft.rows.schema import Reader, setting_key
 
 
 def get_identity(rows: Reader, _space: int, query: GetIdentity, _rows_max: int) -> QueryResult:
-    """An access key with its user and all policies that apply to it."""
+    """Return an access key with its user and all policies that apply to it."""
     found = find_access_key(rows, query.access_key)
     if isinstance(found, Failed):
         return found
@@ -47,7 +47,7 @@ def get_identity(rows: Reader, _space: int, query: GetIdentity, _rows_max: int) 
 
 
 def get_role_identity(rows: Reader, _space: int, query: GetRoleIdentity, _rows_max: int) -> QueryResult:
-    """A role with all policies that apply to it."""
+    """Return a role with all policies that apply to it."""
     role = entity_by_id(rows, "role", query.role_id)
     if not isinstance(role, Role):
         return refused("NoSuchEntity", f"there is no role with the id {query.role_id!r}")
@@ -57,7 +57,7 @@ def get_role_identity(rows: Reader, _space: int, query: GetRoleIdentity, _rows_m
 
 
 def get_bucket_access(rows: Reader, bucket: Bucket, _query: GetBucketAccess, _rows_max: int) -> QueryResult:
-    """A bucket and its settings that decide about access."""
+    """Return a bucket with the settings that affect authorization."""
     stored = {name: rows.get(setting_key(bucket.space, bucket.bucket_id, name)) for name in ACCESS_SETTINGS}
     settings = {name: value for name, value in stored.items() if value is not None}
     return BucketAccessFound(bucket, settings, access_revision(rows))

@@ -1,4 +1,4 @@
-"""Lists inventories, and the files of a running report. Pure reads."""
+"""Lists inventories, and the files of a running inventory report. Only reads rows."""
 
 from itertools import islice
 
@@ -19,29 +19,29 @@ from metaraft.rows.inventory import decode_inventory, file_key, find_report, inv
 from metaraft.rows.lookups import decode_bucket
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, prefix, space_key
 
-_CURSOR_BYTES_MAX = 255  # more than a cursor has, and less than the key of a row
+_CURSOR_BYTES_MAX = 255  # above the longest valid cursor, below the row key limit
 
 _decode_file = msgspec.msgpack.Decoder(ReportFile).decode
 
 
 def get_inventories(rows: Reader, bucket: Bucket, _query: GetInventories, _rows_max: int) -> InventoriesFound:
-    """`INVENTORIES_MAX` limits the rows that this reads."""
+    """Return all inventories of a bucket. `INVENTORIES_MAX` bounds the number of rows read."""
     return InventoriesFound(tuple((bucket, one) for one in inventories_of(rows, bucket)))
 
 
 def list_inventories(rows: Reader, space: int, query: ListInventories, _rows_max: int) -> InventoriesFound:
-    """One page."""
+    """Return one page of the inventories of all buckets."""
     start, found = space_key(space, Kind.INVENTORY), []
     page = [*islice(scan_after(rows, start, query.cursor[:_CURSOR_BYTES_MAX]), INVENTORIES_MAX)]
     for key, value in page:
         row = rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
-        assert row is not None, "an inventory is deleted with its bucket"
+        assert row is not None, "an inventory row must belong to an existing bucket"
         found.append((decode_bucket(row), decode_inventory(value)))
     return InventoriesFound(tuple(found), page[-1][0][len(start) :] if len(page) == INVENTORIES_MAX else None)
 
 
 def get_report_files(rows: Reader, bucket: Bucket, query: GetReportFiles, _rows_max: int) -> ReportFilesFound | Failed:
-    """`FILES_MAX` limits the rows that this reads."""
+    """Return the files of a running inventory report. `FILES_MAX` bounds the number of rows read."""
     found = find_report(rows, bucket, query.name, query.revision)
     if isinstance(found, Failed):
         return found

@@ -1,4 +1,4 @@
-"""Lists jobs, and the keys that a job has to change. Pure reads."""
+"""Lists jobs, and the keys that a job has to change. Only reads rows."""
 
 from msgspec.structs import replace
 
@@ -18,11 +18,11 @@ from metaraft.rows.lookups import find_bucket, state_of
 from metaraft.rows.quotas import quotas_of
 from metaraft.rows.schema import Kind, Reader, invalid_key
 
-_OWNER_CHARACTERS_MAX = 255  # more than an account has, and less than the key of a row
+_OWNER_CHARACTERS_MAX = 255  # above the longest account id, below the row key limit
 
 
 def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> JobsFound | Failed:
-    """The jobs of a bucket, or all running ones."""
+    """Return the jobs of a bucket, or all running jobs if the query has no bucket."""
     if not query.bucket:
         return JobsFound(tuple(jobs_of(rows, space)), first_due_ms(rows, space))
     bucket = find_bucket(rows, query.bucket)
@@ -36,7 +36,7 @@ def list_jobs(rows: Reader, space: int, query: ListJobs, _rows_max: int) -> Jobs
 
 
 def list_pairs(rows: Reader, _space: int, query: ListPairs, _rows_max: int) -> PairsFound | Failed:
-    """One page of the keys that a job has to change."""
+    """Return one page of the keys that a job has to change, each with its source and target version."""
     scope, after = query.scope, query.after
     if reason := invalid_scope(scope) or (after and invalid_key(after, after.encode())):
         return refused("InvalidArgument", reason)
@@ -56,7 +56,8 @@ def list_pairs(rows: Reader, _space: int, query: ListPairs, _rows_max: int) -> P
 
 
 def _bounded(found: PairsFound) -> PairsFound:
-    """End a page after `PIECES_MAX` chunks, because a move to another bucket checks the zones of each."""
+    """Truncate a page after `PIECES_MAX` chunks, because a rename into another bucket checks the zones of every
+    chunk."""
     size = 0
     for count, pair in enumerate(found.pairs[:-1], 1):
         if (size := size + pair.size) > PIECES_MAX * CHUNK_BYTES:
@@ -68,7 +69,7 @@ def _with_forecast(rows: Reader, query: ListPairs, source: Bucket, found: PairsF
     scope, target = query.scope, found.target
     if query.reserved is None:
         return found
-    if scope.kind == "clone":  # if its bucket exists, then the clone has begun or will be refused
+    if scope.kind == "clone":  # if the new bucket already exists, the clone has started or will be refused
         is_new = isinstance(find_bucket(rows, scope.to_bucket), Failed)
         target = replace(source, name="", owner=query.owner[:_OWNER_CHARACTERS_MAX], limited=is_new)
     if not quotas_of(rows, target):

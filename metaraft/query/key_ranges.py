@@ -1,11 +1,11 @@
-"""Key ranges and paging of bucket listings. Pure.
+"""Key ranges and paging of bucket listings. Only reads rows.
 
 The key of a listed row consists of the bucket's prefix, the object key, a NUL, and a suffix that distinguishes the rows
 of one object. So rows are in byte order of the object keys.
 
-A page merges rows and **common prefixes**. A common prefix stands for all keys that begin with it, and costs one seek
-however many keys these are. A common prefix sorts as itself, and so before every other key of its group. Therefore a
-page whose marker lies within such a group starts after the whole group.
+A page merges rows and **common prefixes**. A common prefix represents all keys that begin with it, and costs one seek
+regardless of their number. A common prefix is sorted like a key with the same text, and so before every other key of
+its group. Therefore a page whose marker is within such a group starts after the entire group.
 """
 
 from collections.abc import Callable, Iterator
@@ -15,13 +15,13 @@ from cluster.limits import KEY_BYTES_MAX, MIB
 from metaraft.rows.schema import Reader, successor
 
 PAGE_BYTES_MAX = 4 * MIB
-"""A longer page ends early, because a page is sent in one frame (8 MiB)."""
+"""The size at which a page of a listing ends early, because a page must fit into one RPC frame (8 MiB)."""
 
 _NUL = b"\x00"
 
 
 class Span(NamedTuple):
-    """The rows of [start, stop)."""
+    """A range of row keys, from `start` (inclusive) to `stop` (exclusive)."""
 
     start: bytes
     stop: bytes
@@ -34,7 +34,8 @@ class Scannable(Protocol):
 
 
 def group_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
-    """The common prefix that stands for a key, or None."""
+    """Return the common prefix under which a delimited listing groups `key`, or None if the key is listed
+    individually."""
     if not delimiter:
         return None
     found = key.find(delimiter, len(prefix))
@@ -42,17 +43,17 @@ def group_of(key: bytes, prefix: bytes, delimiter: bytes) -> bytes | None:
 
 
 def after_key(base: bytes, key: bytes) -> bytes:
-    """The least row key after all rows of an object."""
+    """Return the smallest row key that sorts after all rows of the object `key`."""
     return base + key + b"\x01"
 
 
 def span_after(
     base: bytes, prefix: bytes, delimiter: bytes, marker: bytes, within_key: Callable[[], bytes] | None = None
 ) -> Span | None:
-    """The rows of all keys with a prefix that come after a marker. None: there can be none.
+    """Return the range of rows of all keys that have `prefix` and sort after `marker`, or None if the range is empty.
 
-    `base` is the prefix of the bucket's row keys. Pass `within_key` if the marker names one row of the key `marker` and
-    not the whole key. `within_key` then returns the row key to start at.
+    `base` is the prefix of the bucket's row keys. Pass `within_key` if the marker refers to one row of the key
+    `marker`, and not to the entire key. `within_key` then returns the row key to start at.
     """
     if len(prefix) > KEY_BYTES_MAX or _NUL in prefix:
         return None
@@ -92,5 +93,6 @@ def scan_groups(
 
 
 def scan_after(rows: Reader, begin: bytes, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The rows whose keys begin with `begin`, after the row `begin + cursor` if there is a cursor."""
+    """Iterate over the rows whose keys begin with `begin`. If `cursor` is not empty, start after the row
+    `begin + cursor`."""
     return rows.scan(begin + cursor + _NUL if cursor else begin, successor(begin))

@@ -1,5 +1,5 @@
-"""Reads of lifecycle: the rules of one bucket, the scans that are due, and the keys at which to divide a scan.
-Pure reads."""
+"""Answers the lifecycle queries: the rules of a bucket, the scans that are due, and the keys at which to divide a scan.
+Only reads rows."""
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
@@ -29,21 +29,24 @@ from metaraft.rows.schema import (
 from metaraft.rows.verified_gaps import GapVerifyingReader
 
 SAMPLED_KEYS = 128
-"""Eight for each range of a scan, because the pages between two keys may be half empty."""
+"""The number of keys to sample for dividing a lifecycle scan. It is eight per key range, because the database pages
+between two keys may be half empty."""
 
 _SPACE_BYTES = len(space_key(0))
 
 
 def get_lifecycle(rows: Reader, bucket: Bucket, _query: GetLifecycle, _rows_max: int) -> LifecycleFound:
-    """The rules of a bucket."""
+    """Return the lifecycle rules of a bucket and the state of its scan."""
     rules = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_RULES))
     return LifecycleFound(bucket, rules, None if rules is None else lifecycle_scan(rows, bucket))
 
 
 def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> ScansFound | Failed:
-    """A page of the scans that are due. It reads one row for each bucket with rules."""
+    """Return one page of the lifecycle scans that are due. Reads one row for each bucket with rules."""
     if query.day_ms < 1 or not 0 <= query.cursor <= REVISION_MAX:
-        return refused("BadQuery", "a day has at least 1 ms, and the cursor is the id of a bucket")
+        return refused(
+            "BadQuery", "invalid lifecycle scan query: day_ms must be at least 1, and the cursor must be a bucket id"
+        )
     now_ms = state_of(rows).expiry_ms
     due: list[tuple[Bucket, LifecycleScan]] = []
     buckets, cursor, bytes_left = 0, None, PAGE_BYTES_MAX
@@ -57,14 +60,17 @@ def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> Sca
         scan = decode_scan(value)
         if scan.is_due(now_ms, query.day_ms):
             row = rows.get(bucket_key(space, bucket_id))
-            assert row is not None, "the rules are deleted with their bucket"
+            assert row is not None, "a lifecycle scan row must belong to an existing bucket"
             due.append((decode_bucket(row), scan))
             bytes_left -= len(value)
     return ScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor)
 
 
 def sample_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int) -> KeysSampled:
-    """The keys come from the branch pages of the database. Rows in memory have no pages, and are all read."""
+    """Return keys that are evenly spaced among a bucket's versions.
+
+    The keys come from the branch pages of the database's B-tree. In-memory rows have no pages, so they are all read.
+    """
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     start, stop = base + query.first.encode(), successor(base + query.last_prefix.encode())
     if isinstance(rows, GapVerifyingReader):
@@ -72,6 +78,6 @@ def sample_keys(rows: Reader, bucket: Bucket, query: SampleKeys, _rows_max: int)
     else:
         found = [row_key for row_key, _ in rows.scan(start, stop)]
     spaced = found[:: max(1, len(found) // SAMPLED_KEYS)]
-    # No checksum covers a key in a branch page.
+    # Keys in branch pages have no checksum and may be corrupt, so decode them leniently and drop the invalid ones.
     keys = {row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode(errors="replace") for row_key in spaced}
     return KeysSampled(tuple(sorted(key for key in keys if invalid_key(key, key.encode()) is None)))

@@ -1,8 +1,8 @@
-"""Leaves out of a listing of versions the keys that meet no condition of a `Sieve`. Pure reads.
+"""Omits from a listing of versions the keys that meet no condition of a `Sieve`. Only reads rows.
 
-Most keys have one version that is too young. Of these rows only the date is decoded, and the pages around them are not
-verified: a row that a damaged page hides expires late at worst, and the scrub finds that page. The keys that pass are
-read again with all checks, so whatever leads to a deletion is verified.
+Most keys have a single version that is too young to expire. For these rows only the date is decoded, and the
+surrounding database pages are not verified. At worst, a row that a damaged page hides expires late, and the scrub finds
+that page. The keys that pass are read again with all checks, so every row that leads to a deletion is verified.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,7 +21,7 @@ _MARKER = bytes(DELETE_MARKER)
 
 
 class _Dated(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The first fields of a stored `Version`."""
+    """The first two fields of a stored `Version`, for decoding its creation time cheaply."""
 
     revision: int
     created_ms: int
@@ -32,10 +32,10 @@ _decode_tags = msgspec.msgpack.Decoder(dict[str, str]).decode
 
 
 class SievedRows:
-    """The version rows for one page of `limit` entries.
+    """Scans the version rows that pass a lifecycle filter, for one page of `limit` entries.
 
-    `skipped` counts the rows that `scan` has left out so far. If they have used up the page, `scan` has ended after the
-    key `ended_after`.
+    `skipped` counts the rows that `scan` has omitted so far. If `scan` stopped early because it had omitted too many
+    rows, `ended_after` is the last key that it examined.
     """
 
     def __init__(self, rows: Reader, sieve: Sieve, limit: int, rows_max: int) -> None:
@@ -47,7 +47,8 @@ class SievedRows:
         self.ended_after: str | None = None
 
     def scan(self, start: bytes, stop: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """All rows of the keys that pass. A key passes unexamined if a part of its rows is on another page."""
+        """Yield all rows of the keys that pass the filter. A key whose rows continue on another page passes without
+        being examined."""
         rows, conditions, limit = self._rows, self._conditions, self._limit
         young_ms = max((one.before_ms for one in conditions if one.of == "current"), default=-inf)
         last = b""
@@ -65,7 +66,8 @@ class SievedRows:
 
 
 def _by_key(rows: Iterable[tuple[bytes, bytes]], most: int) -> Iterator[tuple[bytes, list[bytes]]]:
-    """The `versions_key` and the values of each key. A key with over `most` rows is cut short, and is the last."""
+    """Group version rows by object key, and yield each `versions_key` with its values. Stops after the first key that
+    has more than `most` rows, whose list is truncated."""
     versions, values = b"", list[bytes]()
     for row_key, value in rows:
         if (head := row_key[:-_REVISION_BYTES]) != versions:
@@ -86,7 +88,7 @@ def _key_of(versions: bytes) -> str:
 
 def _passes(conditions: Sequence[Condition], versions: bytes, values: Sequence[bytes]) -> bool:
     key, heads = _key_of(versions), [*map(decode_head, values)]
-    for condition in conditions:  # noqa: SIM110 - a generator would add a fifth to the time
+    for condition in conditions:  # noqa: SIM110 - any() with a generator would take 20 % longer
         if key.startswith(condition.prefix) and _meets(condition, heads):
             return True
     return False

@@ -1,7 +1,7 @@
-"""Lists a page of the current versions in a bucket, in byte order of the keys. Pure reads.
+"""Lists a page of the current versions in a bucket, in byte order of the keys. Only reads rows.
 
-Only the newest row of each key is read. A seek finds the next key, however many older versions lie between (measured: a
-seek costs 0.8 us, a step to the next row 0.5 us). One seek also skips a common prefix.
+Only the newest row of each key is read. One seek finds the next key, regardless of the number of older versions in
+between (measured: a seek costs 0.8 us, a step to the next row 0.5 us). One seek also skips a common prefix.
 
 Delete markers are read but not listed. A page may stop after a delete marker whose common prefix has not been listed
 yet. The page's `next_after` then ends in a NUL, which means that the common prefix may still follow.
@@ -29,14 +29,15 @@ from metaraft.rows.lookups import decode_version, passed_ms
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
 
 DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
-"""An encoded `DeleteMarker`."""
+"""The msgpack encoding of a `DeleteMarker`, for recognizing one without decoding the body."""
 
 _NIL = msgspec.Raw(b"\xc0")
 _EMPTY: dict[type, Body] = {type(one): one for one in (Inline(b""), Parts(()), Assembled(b"", ()), DeleteMarker())}
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A stored `Version` without decoding its body. Fields that old rows lack have the defaults of `Version`."""
+    """A stored `Version` whose body and other large fields are left undecoded. Fields that old rows lack have the
+    defaults of `Version`."""
 
     revision: int
     created_ms: int
@@ -62,7 +63,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def class_name(self) -> str:
-        """The name of its storage class."""
+        """The name of the version's storage class."""
         return STANDARD if self.storage_class is None else self.storage_class.name
 
     @property
@@ -71,7 +72,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.body == DELETE_MARKER
 
     def restore_end(self, rows: Reader) -> int:
-        """The end of its restore from an archive, or 0 if no restore lasts."""
+        """Return the time at which the version's restore from an archive expires, or 0 if no restore is active."""
         return self.restored_until_ms if self.restored_until_ms and self.restored_until_ms > passed_ms(rows) else 0
 
 
@@ -79,7 +80,7 @@ decode_head = msgspec.msgpack.Decoder(Head).decode
 
 
 def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int) -> ObjectsFound:
-    """The page that `query` requests, from at most `rows_max` rows."""
+    """Return one page of the current objects in a bucket, reading at most `rows_max` rows."""
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     prefix, delimiter, after = query.prefix.encode(), query.delimiter.encode(), query.after.encode()
     # A NUL in the marker means that its common prefix was not listed yet, so the span must not skip that.
@@ -117,18 +118,18 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
 
 
 def attributes_of(value: bytes) -> Version:
-    """A stored version with an empty body of the same type."""
+    """Decode a version row, and replace its body with an empty body of the same type."""
     version = decode_version(value)
     return msgspec.structs.replace(version, body=_EMPTY[type(version.body)])
 
 
 def entry_bytes(entry: ListedObject) -> int:
-    """The size of an entry in a response."""
+    """Return the encoded size of a listing entry."""
     return len(msgspec.msgpack.encode(entry))
 
 
 def listed_object(rows: Reader, key: str, head: Head, attributes: Version | None = None) -> ListedObject:
-    """The entry for a version in a listing of objects."""
+    """Build the entry for a version in an object listing."""
     sha256 = head.checksums.get("SHA256")
     return ListedObject(
         key=key,

@@ -1,6 +1,5 @@
-"""Reads of multipart uploads in progress: one upload and its parts, a bucket's uploads, old uploads of all buckets.
-Pure reads.
-"""
+"""Answers the queries on multipart uploads in progress: one upload and its parts, a bucket's uploads, and the old
+uploads of all buckets. Only reads rows."""
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, ChunkRef, PartHead, Upload
@@ -37,11 +36,11 @@ _CURSOR_BYTES_MAX = _HEAD_BYTES - _SPACE_BYTES + KEY_BYTES_MAX + _TAIL_BYTES
 _NUMBER_MAX = (1 << 16) - 1
 
 _REFERENCES_MAX = 4096
-"""A page of parts ends once it has this many chunk references (about 200 KiB)."""
+"""The number of chunk references after which a page of parts ends (about 200 KiB)."""
 
 
 def get_upload(rows: Reader, bucket: Bucket, query: GetUpload, _rows_max: int) -> UploadFound | Failed:
-    """The upload with that key and id."""
+    """Return the multipart upload with the query's key and upload id."""
     upload = _upload(rows, bucket, query.key, query.upload_id)
     return no_upload(query.upload_id) if upload is None else UploadFound(bucket, upload)
 
@@ -55,7 +54,7 @@ def _upload(rows: Reader, bucket: Bucket, key: str, upload_id: bytes) -> Upload 
 
 
 def list_parts(rows: Reader, bucket: Bucket, query: ListParts, rows_max: int) -> PartsListed | Failed:
-    """A page of an upload's parts."""
+    """Return one page of an upload's parts."""
     upload = _upload(rows, bucket, query.key, query.upload_id)
     if upload is None:
         return no_upload(query.upload_id)
@@ -72,14 +71,14 @@ def list_parts(rows: Reader, bucket: Bucket, query: ListParts, rows_max: int) ->
         parts.append(head := decode_part_head(value))
         if head.seal and not all(checksum.value for checksum in head.checksums.values()):
             row = rows.get(part_key(bucket.space, query.upload_id, head.number, Kind.PART_CHUNKS))
-            assert row is not None, "a part has a row of references, though it may be empty"
+            assert row is not None, "every part must have a row of chunk references, even if it is empty"
             chunks[head.number] = decode_part_chunks(row)
             references += head.references
     return PartsListed(bucket, upload, tuple(parts), more=False, chunks=chunks)
 
 
 def list_uploads(rows: Reader, bucket: Bucket, query: ListUploads, rows_max: int) -> UploadsFound:
-    """A page of a bucket's uploads. Each row read is an entry or stands for a common prefix."""
+    """Return one page of a bucket's multipart uploads. Each row read yields one upload or one common prefix."""
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker = query.after_key.encode()
@@ -107,9 +106,9 @@ def list_uploads(rows: Reader, bucket: Bucket, query: ListUploads, rows_max: int
 
 
 def list_stale_uploads(rows: Reader, space: int, query: ListStaleUploads, rows_max: int) -> StaleUploadsFound | Failed:
-    """A page of the old uploads in all buckets, in order of their rows."""
+    """Return one page of the uploads in all buckets that were created before the query's time, in row order."""
     if len(query.cursor) > _CURSOR_BYTES_MAX:
-        return refused("BadQuery", "the cursor is not one that was given")
+        return refused("BadQuery", "the cursor is invalid; use the cursor of the previous page")
     limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
     found: list[tuple[str, str, bytes]] = []
     last = b""
@@ -125,5 +124,5 @@ def list_stale_uploads(rows: Reader, space: int, query: ListStaleUploads, rows_m
 
 def _bucket_name(rows: Reader, row_key: bytes, space: int) -> str:
     row = rows.get(bucket_key(space, int.from_bytes(row_key[_SPACE_BYTES:_HEAD_BYTES], "big")))
-    assert row is not None, "a bucket with uploads is not deleted"
+    assert row is not None, "an upload must belong to an existing bucket"
     return decode_bucket(row).name

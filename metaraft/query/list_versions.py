@@ -1,8 +1,8 @@
-"""Lists a page of all versions and delete markers in a bucket, in byte order of the keys, the newest of a key first.
-Pure reads.
+"""Lists a page of all versions and delete markers in a bucket, in byte order of the keys, with the newest version of
+each key first. Only reads rows.
 
-Each row that is read is an entry or stands for a common prefix, so a page reads one row per entry. A marker is only a
-position in the listing order: the version that it names need not exist.
+Each row that is read yields one version or one common prefix, so a page reads one row per entry. A marker is only a
+position in the listing order: the version that it refers to need not exist.
 """
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
@@ -30,7 +30,7 @@ from metaraft.rows.version_ids import former_revision
 
 
 def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: int) -> VersionsFound:
-    """The page that `query` requests, from at most `rows_max` rows."""
+    """Return one page of the versions and delete markers in a bucket, reading at most `rows_max` rows."""
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
     prefix, delimiter = query.prefix.encode(), query.delimiter.encode()
     marker = query.after_key.encode()
@@ -55,7 +55,7 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
         latest = key != last
         if latest and not versions:  # the page may start within the versions of this key
             newest = newest_version(rows, bucket, key)
-            assert newest is not None, "the key has at least this version"
+            assert newest is not None, "a key that is being listed must have a newest version"
             latest = newest[0] == row_key
         last = key
         versions.append(listed_version(rows, key.decode(), value, query, latest=latest))
@@ -70,7 +70,7 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
 
 
 def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions) -> bytes:
-    """The least row key after the version that `query` names as its marker."""
+    """Return the smallest row key that sorts after the query's marker version."""
     versions = versions_key(bucket.space, bucket.bucket_id, key)
     if (revision := marker_revision(View(rows, bucket, None), key, query)) is None:
         return versions_stop(versions)
@@ -78,7 +78,7 @@ def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions
 
 
 def marker_revision(view: View, key: bytes, query: ListVersions) -> int | None:
-    """The revision of `key` after which a page starts. None means after all versions of the key."""
+    """Return the revision of `key` after which the page starts, or None if it starts after all versions of the key."""
     named = NULL if query.after_null else query.after_id
     if not named or len(key) > KEY_BYTES_MAX:
         return query.after_revision
@@ -88,7 +88,7 @@ def marker_revision(view: View, key: bytes, query: ListVersions) -> int | None:
 
 
 def listed_version(rows: Reader, key: str, value: bytes, query: ListVersions, *, latest: bool) -> ListedVersion:
-    """The entry for a stored version."""
+    """Build the entry for an encoded version in a version listing."""
     head, whole = decode_head(value), decode_version(value) if query.with_details else None
     return ListedVersion(
         key=key,

@@ -1,4 +1,4 @@
-"""Queries on named keys. Pure."""
+"""Answers the queries on named encryption keys. Only reads rows."""
 
 import msgspec
 
@@ -25,14 +25,14 @@ from metaraft.rows.schema import Kind, Reader, bucket_key, space_key, successor
 
 
 def get_named_key(rows: Reader, _space: int, query: GetNamedKey, _rows_max: int) -> QueryResult:
-    """The key of a name."""
+    """Return the named key with the query's name, if it exists."""
     return NamedKeyFound(find_named_key(rows, query.name), access_revision(rows))
 
 
 def list_named_keys(rows: Reader, _space: int, query: ListNamedKeys, rows_max: int) -> QueryResult:
-    """One page of keys with their uses."""
+    """Return one page of named keys, with the usage of each key version."""
     if query.after and not KEY_NAME.fullmatch(query.after):
-        return refused("InvalidArgument", f"{query.after[:200]!r} is not the name of a key")
+        return refused("InvalidArgument", f"{query.after[:200]!r} is not a valid name for an encryption key")
     listed: list[ListedKey] = []
     rows_read = page_bytes = 0
     for one in listed_keys(rows, query.after):
@@ -45,9 +45,10 @@ def list_named_keys(rows: Reader, _space: int, query: ListNamedKeys, rows_max: i
 
 
 def find_outdated_keys(rows: Reader, space: int, query: FindOutdatedKeys, rows_max: int) -> QueryResult:
-    """One step of a scan over all versions, uploads and ended versions."""
+    """Scan one page of all versions and uploads, including versions in snapshots, for object keys that an outdated key
+    version wraps."""
     if query.cursor and not is_encryptable_row(query.cursor):
-        return refused("InvalidArgument", "the cursor is not from an earlier result")
+        return refused("InvalidArgument", "the cursor is invalid; use the cursor of the previous page")
     if len(prefix := query.prefix.encode()) > KEY_BYTES_MAX or not 0 <= (query.bucket_id or 0) < 1 << 63:
         return refused("InvalidArgument", "the prefix is too long, or the bucket's id is not valid")
     names: dict[bytes, Keyless] = {}

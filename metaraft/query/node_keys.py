@@ -1,4 +1,4 @@
-"""The read of the registry and the shared files. Pure reads."""
+"""Answers the query for the registry of node keys and the shared files. Only reads rows."""
 
 from metaraft.protocol.node_keys import SharedFiles
 from metaraft.protocol.queries.node_keys import GetNodeKeys, NodeKeysFound

@@ -1,7 +1,7 @@
-"""Reads of one object: its version, its parts, and the holders of its chunks. Pure reads.
+"""Answers the queries on one object: its version, its parts, and the disks that store its chunks. Only reads rows.
 
-The row of a version lists all its parts or chunks. Clients read a large object in many ranges, so the last long rows
-stay decoded.
+The row of a version lists all its parts or chunks. Clients read a large object in many ranges, so recently used long
+rows are cached in decoded form.
 """
 
 from collections.abc import Iterable, Sequence
@@ -60,27 +60,31 @@ from metaraft.rows.verified_gaps import GapVerifyingReader
 from metaraft.rows.version_ids import candidates
 
 REFERENCES_MAX = 256
-"""Chunk references in one response with more than one part: 2 GiB of full chunks, read in about 2 ms."""
+"""The maximum number of chunk references in a response with more than one part. That covers 2 GiB of full chunks, and
+takes about 2 ms to read."""
 
 FIRST_REFERENCES_MAX = 32
-"""Chunk references in the response to `GetObject`: only the first 200 MB or so, to keep short ranges cheap."""
+"""The maximum number of chunk references in the response to `GetObject`. It covers only about the first 200 MB, to keep
+short ranges cheap."""
 
 _PART_NUMBERS = range(1, 10_001)
 _LONG_ROW_BYTES = 1024
 _DECODED_BYTES_MAX = 256 * 1024
-"""Long rows that stay decoded: about 30,000 parts, in 5 MiB of memory."""
+"""The maximum total encoded size of the cached long version rows. That is about 30,000 parts, which occupy 5 MiB of
+memory."""
 
 _decoded: dict[tuple[int, bytes], tuple[bytes, Version]] = {}
 _decode_revision = msgspec.msgpack.Decoder(int).decode
 
 
 def get_object(rows: Reader, space: int, query: GetObject, _rows_max: int) -> ObjectFound | Failed:
-    """The current version of a key, or the one that `which` names."""
+    """Return the current version of a key, or the version that `which` selects."""
     return get_in_bucket(rows, space, query, bucket_row(rows, query.bucket))
 
 
 def get_in_bucket(rows: Reader, space: int, query: GetObject, stored_bucket: bytes | None) -> ObjectFound | Failed:
-    """As `get_object`, with the `bucket_row` of the query."""
+    """Answer a `GetObject` query whose bucket row has already been read. If `stored_bucket` is None, the bucket name is
+    treated as a snapshot alias."""
     if stored_bucket is None:
         return _get_in_alias(rows, space, query)
     bucket = decode_bucket(stored_bucket)
@@ -131,7 +135,7 @@ def _answer(rows: Reader, query: GetObject, bucket: Bucket, version: Version, cu
         if query.with_holders or query.part is not None:
             numbers, start = _needed(body, start, length, query.part)
             parts = _parts(rows, space, body.upload_id, numbers, FIRST_REFERENCES_MAX)
-            assert parts or not numbers, "a version's parts have rows"
+            assert parts or not numbers, "the parts of a completed multipart object must have rows"
         chunks = [(part.head.scheme, part.chunks) for part in parts]
     holders: dict[bytes, tuple[bytes, ...]] = {}
     stripes: tuple[ListedStripe, ...] = ()
@@ -147,8 +151,9 @@ def _answer(rows: Reader, query: GetObject, bucket: Bucket, version: Version, cu
 
 
 def _decode(row: bytes) -> Version:
-    """As `decode_version`, and keep a long row decoded. Any thread may call it."""
-    name = len(row), row[:32]  # the revision and the time; comparing a whole row is far quicker than hashing it
+    """Decode a version row, using a cache for long rows. Safe to call from any thread."""
+    # The cache key covers revision and time; comparing entire rows is faster than hashing them.
+    name = len(row), row[:32]
     if (known := _decoded.get(name)) is not None and known[0] == row:
         return known[1]
     version = decode_version(row)
@@ -160,7 +165,7 @@ def _decode(row: bytes) -> Version:
 
 
 def _in_range(parts: PartChunks, start: int, stop: int) -> PartChunks:
-    """The parts with only the chunks that have one of their bytes [start, stop)."""
+    """Return the parts with only the chunk references that overlap the byte range [start, stop)."""
     found, at = [], 0
     for scheme, refs in parts:
         needed = []
@@ -177,16 +182,16 @@ type _Row = tuple[bytes, bytes]
 
 
 def newest_version(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
-    """The row of a key's newest version, which may be a delete marker."""
+    """Return the row of a key's newest version, which may be a delete marker, or None if the key has no version."""
     versions = versions_key(bucket.space, bucket.bucket_id, key)
-    if bucket.versioning == "off" and isinstance(rows, GapVerifyingReader):  # saves a tenth of a small GET
+    if bucket.versioning == "off" and isinstance(rows, GapVerifyingReader):  # makes a small GET about 10 % faster
         return rows.only(versions, versions_stop(versions))
     return rows.first(versions, versions_stop(versions))
 
 
 def named_version(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest: _Row) -> _Row | None:
-    """The row of the version that `which` names. Returns the `newest` object itself if that is the named version. A
-    null version cannot be named by its revision."""
+    """Return the row of the version that `which` selects, or None. If that is the newest version, the result is the
+    same object as `newest`. A null version cannot be selected by its revision."""
     if which.revision is None:
         return null_version(rows, bucket, key, newest)
     for revision in candidates(rows, versions_key(bucket.space, bucket.bucket_id, key), which):
@@ -198,7 +203,8 @@ def named_version(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest
 
 
 def null_version(rows: Reader, bucket: Bucket, key: bytes, newest: _Row) -> _Row | None:
-    """The row of a key's null version. Returns the `newest` object itself if that is the null version."""
+    """Return the row of a key's null version, or None. If that is the newest version, the result is the same object as
+    `newest`."""
     if decode_head(newest[1]).null:
         return newest
     row = rows.get(null_key(bucket.space, bucket.bucket_id, key))
@@ -214,7 +220,7 @@ def _at(rows: Reader, bucket: Bucket, key: bytes, revision: int, newest: _Row) -
 
 
 def _needed(body: Assembled, offset: int, length: int, part: int | None) -> tuple[Sequence[int], int]:
-    """The numbers of the requested parts in order, and the offset in the first."""
+    """Return the numbers of the parts that a read needs, in order, and the offset of the read within the first part."""
     if part is not None:
         return [] if body.place_of(part) is None else [part], 0
     places = body.places(offset, offset + length)[:FIRST_REFERENCES_MAX]
@@ -224,7 +230,8 @@ def _needed(body: Assembled, offset: int, length: int, part: int | None) -> tupl
 def _parts(
     rows: Reader, space: int, upload_id: bytes, numbers: Iterable[int], references_max: int
 ) -> tuple[UploadedPart, ...]:
-    """The leading parts with these numbers. Stops at `references_max`, or at the first part that does not exist."""
+    """Read the parts with these numbers in order. Stops at `references_max` chunk references, or at the first part that
+    does not exist."""
     parts: list[UploadedPart] = []
     references = 0
     for number in numbers:
@@ -236,7 +243,7 @@ def _parts(
         if parts and (references > references_max or len(parts) == references_max):
             break
         chunks = rows.get(part_key(space, upload_id, number, Kind.PART_CHUNKS))
-        assert chunks is not None, "a part has a row of references, though it may be empty"
+        assert chunks is not None, "every part must have a row of chunk references, even if it is empty"
         parts.append(UploadedPart(head, decode_part_chunks(chunks)))
     return tuple(parts)
 
@@ -249,23 +256,25 @@ def _holders_of(rows: Reader, space: int, parts: Iterable[UploadedPart]) -> dict
 
 
 def get_parts(rows: Reader, space: int, query: GetParts, _rows_max: int) -> QueryResult:
-    """Parts of an object that was completed from an upload."""
+    """Return the requested parts of an object that was completed from a multipart upload."""
     upload_id = query.upload_id
     if len(upload_id) != UPLOAD_ID_BYTES or rows.get(assembly_key(space, upload_id)) is None:
         return no_upload(upload_id)
     parts = _parts(rows, space, upload_id, query.numbers, REFERENCES_MAX)
     if query.numbers and not parts:
-        message = f"the object of the upload {upload_id.hex()} has no part {query.numbers[0]}"
+        message = f"the object that was completed from the upload {upload_id.hex()} has no part {query.numbers[0]}"
         return refused("NoSuchUpload", message)
     return PartsFound(parts, _holders_of(rows, space, parts) if query.with_holders else {})
 
 
 def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> QueryResult:
-    """Chunk rows by id, with registered disks as holders."""
+    """Return the rows of the requested chunks, listing only registered disks as their holders."""
     if len(query.chunk_ids) > rows_max:
-        return refused("TooManyChunks", f"{len(query.chunk_ids)} chunks were asked for; at most {rows_max}")
+        return refused(
+            "TooManyChunks", f"the query lists {len(query.chunk_ids)} chunks, but at most {rows_max} are allowed"
+        )
     if not is_storable(query.scheme):
-        return refused("InvalidScheme", f"there are no chunks of {query.scheme}")
+        return refused("InvalidScheme", f"{query.scheme} is not a valid redundancy scheme")
     schemes = [scheme_bytes(query.scheme)]
     if query.converted:
         schemes += chunk_schemes(rows, space)
@@ -280,7 +289,8 @@ def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> Q
 
 
 def _chunk(rows: Reader, space: int, schemes: Iterable[bytes], chunk_id: bytes) -> Chunk | None:
-    """The chunk's first row with references under these schemes, or else its first row."""
+    """Return the chunk's row under the first of these schemes in which it has references. If it has none, return its
+    first row, or None."""
     first = None
     for scheme in schemes:
         row = rows.get(chunk_key(space, scheme, chunk_id))

@@ -1,4 +1,4 @@
-"""Queries on quotas. Pure reads."""
+"""Answers the queries on quotas. Only reads rows."""
 
 from itertools import islice
 
@@ -15,15 +15,15 @@ from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, invalid_key, par
 
 
 def get_quotas(rows: Reader, bucket: Bucket, _query: GetQuotas, _rows_max: int) -> QuotasFound:
-    """The quotas of a bucket."""
+    """Return the quotas that apply to a bucket, with the bytes that unfinished uploads use in each."""
     quotas = tuple(quota for _, quota in quotas_of(rows, bucket))
     return QuotasFound(quotas, upload_bytes=tuple(upload_bytes(rows, bucket, quota) for quota in quotas))
 
 
 def list_quotas(rows: Reader, space: int, query: ListQuotas, rows_max: int) -> QuotasFound | Failed:
-    """A page of all quotas: first those of buckets, by name."""
+    """Return one page of all quotas. Bucket quotas come first, sorted by name."""
     if len(query.cursor) > KEY_BYTES_MAX:
-        return refused("BadQuery", "the cursor is not one that was given")
+        return refused("BadQuery", "the cursor is invalid; use the cursor of the previous page")
     start, limit = space_key(space, Kind.QUOTA), min(rows_max, LIST_LIMIT_MAX)
     found = list(islice(scan_after(rows, start, query.cursor), limit))
     cursor = found[-1][0][len(start) :] if len(found) == limit else None
@@ -31,7 +31,8 @@ def list_quotas(rows: Reader, space: int, query: ListQuotas, rows_max: int) -> Q
 
 
 def check_room(rows: Reader, bucket: Bucket, query: CheckRoom, _rows_max: int) -> QuotasFound | Failed:
-    """Refuse what the state machine would refuse at this moment."""
+    """Return QuotaExceeded if the state machine would currently refuse the write for exceeding a quota, and an empty
+    result otherwise."""
     if query.part is None:
         replaced = _replaced_version(rows, bucket, query)
         change = (query.size, 1) if replaced is None else (query.size - replaced, 0)
@@ -44,7 +45,7 @@ def check_room(rows: Reader, bucket: Bucket, query: CheckRoom, _rows_max: int) -
 
 
 def _replaced_version(rows: Reader, bucket: Bucket, query: CheckRoom) -> int | None:
-    """The size of the object that the write would replace or repeat, if there is one."""
+    """Return the size of the object that the write would replace or repeat, or None if there is no such object."""
     key = query.key.encode()
     newest = None if invalid_key(query.key, key) else newest_version(rows, bucket, key)
     if newest is None:

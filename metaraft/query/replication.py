@@ -1,4 +1,4 @@
-"""Reads of bucket replication: rules, links and backlogs. Pure reads."""
+"""Answers the queries on bucket replication: rules, links and backlogs. Only reads rows."""
 
 from collections.abc import Iterable
 
@@ -23,19 +23,19 @@ from metaraft.rows.slices import share_to_list
 
 
 def get_replication(rows: Reader, bucket: Bucket, _query: GetReplication, _rows_max: int) -> LinksFound:
-    """The rules and links of a bucket."""
+    """Return the replication rules and links of a bucket."""
     links, ancestors = _dated(rows, bucket.space, stored.links_of(rows, bucket)), stored.ancestors(rows, bucket.space)
     return LinksFound(links, bucket, stored.find_rules(rows, bucket), ancestors, feature_level(rows), is_paused(rows))
 
 
 def list_differences(rows: Reader, space: int, query: ListDifferences, _rows_max: int) -> DifferencesFound:
-    """The stored differences of a link."""
+    """Return the differences that the last verification of a replication link has stored."""
     link = stored.find_link(rows, space, query.link)
     return DifferencesFound(() if link is None else stored.differences_of(rows, space, link.link_id))
 
 
 def list_links(rows: Reader, space: int, _query: ListLinks, _rows_max: int) -> LinksFound:
-    """All links."""
+    """Return all replication links."""
     return LinksFound(_dated(rows, space, stored.all_links(rows, space)))
 
 
@@ -44,7 +44,7 @@ def _dated(rows: Reader, space: int, links: Iterable[Link]) -> tuple[tuple[Link,
 
 
 def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:
-    """A page of a backlog. Each key costs one seek, or two if it is express."""
+    """Return one page of a replication link's backlog. Each key costs one seek, or two in an `express` query."""
     link, share = stored.find_link(rows, space, query.link), share_to_list(rows, query.epoch)
     if link is None or link.removed or not share.slices:
         return BacklogFound(())
@@ -61,7 +61,7 @@ def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) ->
                 return BacklogFound(tuple(found), key.decode())
         elif query.express:
             waiting = stored.next_waiting(rows, space, link.link_id, key.decode())
-            assert waiting is not None, "an express key has a version in the backlog"
+            assert waiting is not None, "a key in the express replication queue must have a version in the backlog"
             found.append(waiting)
         else:
             found.append(stored.decode_waiting(row[1]))

@@ -1,4 +1,5 @@
-"""Reads of the versions that wait for a rewrite, and of what a change of their bucket would rewrite. Pure reads."""
+"""Lists the versions that are queued for a rewrite, and estimates what a change of a bucket's settings would rewrite.
+Only reads rows."""
 
 from collections.abc import Iterator
 
@@ -37,30 +38,31 @@ from metaraft.rows.schema import (
 from metaraft.rows.slices import share_to_list
 
 QUEUED_MAX = 100
-"""Queued versions that one query reads."""
+"""The maximum number of queued versions that one query reads."""
 
 SURVEYED_MAX = 2000
-"""Versions and parts that one query reads, apart from the parts of its last version (about 10 ms)."""
+"""The maximum number of versions and parts that one rewrite estimate reads, not counting the parts of its last version.
+Reading them takes about 10 ms."""
 
 
 def list_rewrites(rows: Reader, space: int, _query: ListRewrites, _rows_max: int) -> RewritesFound:
-    """Costs one seek for each bucket in the result."""
+    """Return the rewrite progress of each bucket that has queued versions. Costs one seek for each such bucket."""
     position = space_key(space, Kind.REWRITE)
     stop = successor(position)
     buckets: dict[str, RewriteProgress] = {}
     while (row := rows.first(position, stop)) is not None:
         stored = rows.get(prefix(Kind.BUCKET) + row[0][1:VERSION_HEAD_BYTES])
-        assert stored is not None, "a bucket with versions is not deleted"
+        assert stored is not None, "a queued version must belong to an existing bucket"
         bucket = decode_bucket(stored)
         progress = find_progress(rows, bucket)
-        assert progress is not None, "a bucket with queued versions has their sums"
+        assert progress is not None, "a bucket with queued versions must have a rewrite progress row"
         buckets[bucket.name] = progress
         position = successor(row[0][:VERSION_HEAD_BYTES])
     return RewritesFound(buckets)
 
 
 def list_queued(rows: Reader, bucket: Bucket, query: ListQueued, rows_max: int) -> QueuedFound:
-    """A page of queued versions, in the order of their keys."""
+    """Return one page of a bucket's versions that are queued for a rewrite, sorted by key."""
     limit = min(max(query.limit, 1), QUEUED_MAX, rows_max)
     if not (share := share_to_list(rows, query.epoch)).slices:
         return QueuedFound((), None)
@@ -68,7 +70,7 @@ def list_queued(rows: Reader, bucket: Bucket, query: ListQueued, rows_max: int) 
     for key, value in scan_after(rows, bucket_key(bucket.space, bucket.bucket_id, Kind.REWRITE), query.cursor):
         if share.has_key(bucket.bucket_id, key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES]):
             row, limit = stored_version(rows, key), limit - 1
-            assert row is not None, "a version leaves the queue when it is removed for good"
+            assert row is not None, "a version in the rewrite queue must still have a row"
             version, queued = decode_version(row[1]), decode_queued(value)
             if queued.goal == goal_of(bucket, version):
                 found.append(ListedQueued(object_key_of(key), version.revision, queued))
@@ -80,17 +82,17 @@ def list_queued(rows: Reader, bucket: Bucket, query: ListQueued, rows_max: int) 
 
 
 def get_queued(rows: Reader, bucket: Bucket, query: GetQueued, _rows_max: int) -> ObjectFound | Failed:
-    """A queued version, without parts and holders."""
+    """Return a version that is queued for a rewrite, without its parts and chunk locations."""
     row = find_version(rows, bucket, query.key, query.revision)
     if row is None:
-        return refused("NotQueued", f"the version of revision {query.revision} has been removed")
+        return refused("NotQueued", f"the object version with revision {query.revision} has been removed")
     return ObjectFound(bucket, decode_version(row[1]))
 
 
 def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: int) -> Survey | Failed:
-    """The sums over a page of versions."""
+    """Estimate the bytes that a new scheme or encryption would rewrite, for one page of a bucket's versions."""
     if not is_storable(query.scheme):
-        return refused("InvalidScheme", f"there are no chunks of {query.scheme}")
+        return refused("InvalidScheme", f"{query.scheme} is not a valid redundancy scheme")
     planned = msgspec.structs.replace(
         bucket, scheme=query.scheme, encrypts_existing=bucket.encrypts_existing or query.encrypt
     )
@@ -119,7 +121,8 @@ def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: i
 
 
 def _versions_after(rows: Reader, bucket: Bucket, cursor: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """The rows of versions, and then of ended ones. A cursor is the key of such a row without space and bucket."""
+    """Yield the rows of a bucket's live versions, and then of the versions that only snapshots retain. `cursor` is the
+    key of the last row read, without its space and bucket id."""
     for kind in (Kind.VERSION, Kind.PAST):
         if cursor[:1] <= prefix(kind):
             after = cursor[1:] if cursor[:1] == prefix(kind) else b""

@@ -1,6 +1,6 @@
-"""Lists the current versions that meet a filter. Pure reads.
+"""Lists the current versions that match a search filter. Only reads rows.
 
-There is no index. A query examines a bounded number of rows, and so its page may be empty before the end.
+There is no index. A query examines a bounded number of rows, so a page may be empty even though more pages follow.
 """
 
 from collections.abc import Iterator
@@ -19,17 +19,19 @@ from metaraft.rows.bucket_snapshots.view import View
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key
 
 _PATTERN_CHARACTERS_PER_ROW = 16
-"""A pattern may be tried at each position of a key. So this many of its characters count as an additional row."""
+"""The number of characters in a search pattern that cost as much as reading one additional row. A pattern may have to
+be tried at each position of a key."""
 
 _KEYS_PER_DECODING = 3
-"""A row that is decoded and compared counts as this many additional keys (measured: it costs about four)."""
+"""The cost of decoding and matching a row, counted in additional keys (measured: such a row costs about as much as four
+keys)."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_pairs = msgspec.msgpack.Decoder(dict[str, str]).decode
 
 
 def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
-    """The page that `query` requests."""
+    """Return one page of the current objects that match the query's filter."""
     if (reason := query.filter.invalid()) is not None:
         return refused("InvalidArgument", reason)
     base = bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION)
@@ -55,7 +57,8 @@ def find_objects(rows: Reader, bucket: Bucket, query: FindObjects, rows_max: int
 
 
 def find_view_objects(view: View, query: FindObjects, rows_max: int) -> ObjectsFound | Failed:
-    """As `find_objects`, in a view. The tags of that time may be in other rows, so this filters a listing."""
+    """Return one page of the objects in a past state of a bucket that match the query's filter. The tags of that time
+    may be in other rows, so this filters the result of an ordinary listing."""
     wanted = query.filter
     if (reason := wanted.invalid()) is not None:
         return refused("InvalidArgument", reason)
@@ -76,14 +79,14 @@ def _limit(query: FindObjects) -> int:
 
 
 def _keys_max(wanted: Filter, rows_max: int) -> int:
-    """How many keys one query examines. A key with several versions costs two rows."""
+    """Return the number of keys that one search query may examine. A key with several versions costs two rows."""
     characters = len(wanted.match or "") + len(wanted.path or "")
     return max(1, rows_max // (2 + characters // _PATTERN_CHARACTERS_PER_ROW))
 
 
 def _needle(wanted: Filter) -> bytes:
-    """Bytes that each row with the wanted tags and metadata contains, so that the other rows need no decoding. Empty if
-    the filter names neither."""
+    """Return a byte string that every row with the wanted tags and metadata must contain, so that other rows can be
+    skipped without decoding. It is empty if the filter has no tags or metadata."""
     pairs = (*wanted.tags.items(), *wanted.metadata.items())
     return max(
         (_encode(name) + (b"" if value == ANY else _encode(value)) for name, value in pairs), key=len, default=b""
@@ -91,8 +94,8 @@ def _needle(wanted: Filter) -> bytes:
 
 
 def _newest_rows(rows: Reader, span: Span) -> Iterator[tuple[bytes, bytes]]:
-    """Yield each key with the value of its newest version. A step is cheaper than a seek, so only a key with older
-    versions costs a seek."""
+    """Yield each key with the value of its newest version. Stepping to the next row is cheaper than a seek, so this
+    only seeks past keys that have older versions."""
     position: bytes | None = span.start
     last = b""
     while position is not None:

@@ -1,4 +1,4 @@
-"""Reads of stripes with the holders of their fragments. Pure reads."""
+"""Reads erasure-coded chunks (stripes) with the disks that store their fragments. Only reads rows."""
 
 from collections.abc import Iterable
 
@@ -15,18 +15,21 @@ from metaraft.rows.lookups import (
 from metaraft.rows.schema import CHUNK_ID_BYTES, SCHEME_BYTES, Kind, Reader, parse_scheme, scheme_bytes, stripe_key
 
 STRIPES_MAX = 200
-"""Stripes in one response: about as many rows as a page of chunks."""
+"""The maximum number of stripes in one response. They need about as many rows as a page of chunks."""
 
 FIRST_STRIPES_MAX = 8
-"""Stripes in the response to `GetObject`: 64 MiB, to keep short ranges cheap."""
+"""The maximum number of stripes in the response to `GetObject`. It covers only 64 MiB, to keep short ranges cheap."""
 
 type PartChunks = list[tuple[Scheme, tuple[ChunkRef, ...]]]
 
 
 def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> StripesFound | Failed:
-    """Stripes by the ids of their chunks."""
+    """Return the stripes with the requested chunk ids."""
     if len(query.chunk_ids) > STRIPES_MAX:
-        return refused("TooManyChunks", f"{len(query.chunk_ids)} stripes were asked for; at most {STRIPES_MAX}")
+        return refused(
+            "TooManyChunks",
+            f"the query lists {len(query.chunk_ids)} erasure-coded chunks, but at most {STRIPES_MAX} are allowed",
+        )
     if query.scheme is None:
         schemes = chunk_schemes(rows, space, Kind.STRIPE)
     elif reason := invalid_coding(query.scheme):
@@ -38,12 +41,12 @@ def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> 
 
 
 def list_codings(rows: Reader, space: int, _query: ListCodings, rows_max: int) -> CodingsFound:
-    """The codings that objects may have."""
+    """Return the erasure coding schemes that stored objects may be using."""
     return CodingsFound(stored_codings(rows, space, rows_max))
 
 
 def first_stripes(rows: Reader, space: int, parts: PartChunks) -> tuple[ListedStripe, ...]:
-    """The first stripes of these parts."""
+    """Return the first `FIRST_STRIPES_MAX` erasure-coded chunks of these parts, with their fragments."""
     places: dict[bytes, None] = {}
     for scheme, refs in parts:
         for ref in refs if isinstance(scheme, Coded) else ():
@@ -54,12 +57,13 @@ def first_stripes(rows: Reader, space: int, parts: PartChunks) -> tuple[ListedSt
 
 
 def _found(rows: Reader, space: int, places: Iterable[bytes], registered: RegisteredDisks) -> tuple[ListedStripe, ...]:
-    """The stripes that have rows. A place is a scheme and a chunk id, as in the key of a row."""
+    """Read the stripes that `places` identifies, and skip those without a row. Each identifier is an encoded scheme
+    followed by a chunk id, as in a row key."""
     found = []
     for place in places:
         scheme, chunk_id = parse_scheme(place[:SCHEME_BYTES]), place[SCHEME_BYTES:]
         row = rows.get(stripe_key(space, place[:SCHEME_BYTES], chunk_id))
         if row is not None:
-            assert isinstance(scheme, Coded), "only coded schemes have stripes"
+            assert isinstance(scheme, Coded), "a stripe must have an erasure-coded scheme"
             found.append(listed_stripe(rows, space, scheme, chunk_id, decode_stripe(row), registered))
     return tuple(found)

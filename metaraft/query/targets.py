@@ -1,4 +1,4 @@
-"""Reads of targets. Pure reads."""
+"""Answers the queries on notification and replication targets. Only reads rows."""
 
 from metaraft.protocol.queries.targets import GetTarget, ListTargets, TargetsFound
 from metaraft.protocol.results import Failed

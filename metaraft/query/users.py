@@ -1,4 +1,4 @@
-"""Reads of users and their access keys. Pure reads."""
+"""Answers the queries on users and their access keys. Only reads rows."""
 
 import msgspec
 
@@ -22,40 +22,42 @@ from metaraft.rows.schema import (
 )
 
 _NAME_CHARACTERS_MAX = 255
-"""Far longer than any valid name, id or access key, and far below the size limit of a row's key."""
+"""The length above which a name, id or access key is not looked up. It is far above any valid length, and far below the
+size limit of a row key."""
 
 
 def find_access_key(rows: Reader, name: str) -> tuple[AccessKey, User] | Failed:
-    """An access key and its user. Refused: NoSuchAccessKey."""
+    """Return an access key and its user, or a NoSuchAccessKey refusal."""
     row = rows.get(access_key_key(name)) if 0 < len(name) <= _NAME_CHARACTERS_MAX else None
     if row is None:
         return refused("NoSuchAccessKey", f"there is no access key {name!r}")
     key = decode_access_key(row)
     user = rows.get(user_key(key.user))
-    assert user is not None, "the user of an access key exists"
+    assert user is not None, "an access key must belong to an existing user"
     return key, decode_user(user)
 
 
 def get_access_key(rows: Reader, _space: int, query: GetAccessKey, _rows_max: int) -> QueryResult:
-    """An access key and its user."""
+    """Return the requested access key and its user."""
     found = find_access_key(rows, query.access_key)
     return found if isinstance(found, Failed) else AccessKeyFound(*found)
 
 
 def get_user(rows: Reader, _space: int, query: GetUser, _rows_max: int) -> QueryResult:
-    """The user with that canonical id or email address."""
+    """Return the user with the query's canonical id or email address."""
     which = query.canonical_id or query.email
     row_key = user_id_key(which) if query.canonical_id else user_email_key(which)
     row = rows.get(row_key) if 0 < len(which) <= _NAME_CHARACTERS_MAX else None
     name = "" if row is None else decode_name(row)
     user = rows.get(user_key(name)) if name else None
     if user is None:
-        return refused("NoSuchUser", f"there is no user with the id or address {which!r}")
+        return refused("NoSuchUser", f"there is no user with the id or email address {which!r}")
     return UserFound(decode_user(user))
 
 
 def list_users(rows: Reader, _space: int, query: ListUsers, rows_max: int) -> QueryResult:
-    """A page of users by name. Their access keys count as rows read, but each page has at least one user."""
+    """Return one page of users, sorted by name. Their access keys count towards `rows_max`, but each page has at least
+    one user."""
     limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
     after = query.after.partition("\x00")[0][:_NAME_CHARACTERS_MAX]
     users: list[tuple[User, tuple[str, ...]]] = []
@@ -73,6 +75,6 @@ def list_users(rows: Reader, _space: int, query: ListUsers, rows_max: int) -> Qu
 
 
 def keys_of(rows: Reader, name: str) -> tuple[str, ...]:
-    """The access keys of a user."""
+    """Return the ids of a user's access keys."""
     begin = user_keys_key(name)
     return tuple(key[len(begin) :].decode() for key, _ in rows_below(rows, begin))

@@ -1,1 +1,1 @@
-"""Reads what is left of the metadata of a lost cluster, and makes a backup file of its newest state."""
+"""Reads the surviving metadata of a lost cluster, and writes its newest state as a backup file."""

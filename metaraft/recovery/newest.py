@@ -1,4 +1,5 @@
-"""Makes a backup file of the newest state that the sources of one cluster reach together. Blocking.
+"""Writes a backup file with the newest state that can be reached by combining the metadata sources of one cluster. All
+functions block.
 
 The journal of a member whose database is damaged can still extend a mirror or a backup, and any log can fill the holes
 of another.
@@ -28,14 +29,17 @@ from trilith import __version__
 
 
 def rebuild(sources: Sequence[MetadataSource], setup: bytes, file: Path) -> Manifest:
-    """Write and verify the file. A source whose database proves unusable gets the reason as its `damage`. Raises
-    Corrupt (NoMetadata), and as `attempt`."""
+    """Write and verify a backup file with the newest state that the sources can reach, and return its manifest.
+
+    If the database of a source proves unusable, the reason is stored in its `damage`. Raises Corrupt (NoMetadata) if no
+    source is usable, and passes on the errors of `attempt`.
+    """
     work = file.with_name(f"{file.name}.store")
     routes = [(one, furthest(agreeing(sources, one), one.start)) for one in sources if one.start is not None]
     for source, route in sorted(routes, key=lambda pair: (pair[1].end, pair[0].end, pair[1].start), reverse=True):
         shutil.rmtree(work, ignore_errors=True)
         if isinstance(found := attempt(partial(_replay, source, route, setup, work), Manifest), str):
-            if _drop_unreadable(sources):  # the database may be whole
+            if _drop_unreadable(sources):  # a log may have caused the failure, not the database
                 return rebuild(sources, setup, file)
             source.start, source.damage = None, found.replace(str(work), "of this source")
             continue
@@ -47,11 +51,14 @@ def rebuild(sources: Sequence[MetadataSource], setup: bytes, file: Path) -> Mani
 
 def no_metadata(sources: Iterable[MetadataSource]) -> Corrupt:
     reasons = "; ".join(f"{one.path}: {one.damage}" for one in sources)
-    return Corrupt("NoMetadata", f"no source has usable metadata: {reasons}. Try another host, or give --backup")
+    return Corrupt(
+        "NoMetadata", f"no source has usable metadata: {reasons}. Try another host, or specify a backup with --backup"
+    )
 
 
 def agreeing(sources: Sequence[MetadataSource], preferred: MetadataSource) -> list[EntrySpan]:
-    """The log of the `preferred` source, and each additional log that contradicts no chosen log, the newest first."""
+    """Return the entry spans of a consistent set of logs: the log of the `preferred` source, and each other log (newest
+    first) that contradicts none of the logs already selected."""
     logs = [preferred.log]
     try:
         for one in sorted(sources, key=lambda one: one.end, reverse=True):
@@ -65,12 +72,14 @@ def agreeing(sources: Sequence[MetadataSource], preferred: MetadataSource) -> li
 
 
 def entries_of(route: Route) -> Iterator[Entry]:
-    """Changes of the membership lose their data, because the new cluster has its own members."""
+    """Yield the log entries along a route. Membership changes are replaced by empty entries, because the recovered
+    cluster has its own members."""
     return (Entry(one.index, one.term, b"") if one.data[:1] == CHANGE else one for one in route.entries())
 
 
 def seal_backup(file: Path, size: int, cluster_id: str, reached: LogPosition, set_hash: str, setup: bytes) -> Manifest:
-    """Turn the closed database in the first `size` bytes of a file into a backup file. Raises as `finish`."""
+    """Turn the closed database in the first `size` bytes of a file into a backup file, and return its manifest. Errors
+    of `finish` are passed on."""
     os.truncate(file, size)
     hasher = blake3()
     with file.open("a+b") as target:

@@ -1,7 +1,8 @@
-"""A source of the metadata: the folder of a member, a mirror, or a backup file. Blocking, and changes nothing.
+"""Examines a source of metadata for a recovery: the folder of a member, a mirror, or a backup file. All functions
+block, and no source is modified.
 
-Each source has a database and the log entries that follow it. Either may be damaged while the other is still of use.
-A member contributes its whole journal, because entries beyond its commit index may have been acknowledged.
+Each source has a database and the log entries that follow it. Either may be damaged while the other is still usable. A
+member contributes its entire journal, because entries beyond its commit index may have been acknowledged.
 """
 
 import os
@@ -52,7 +53,8 @@ _UPKEEP = (
     steward.RenewShare,
     steward.Touch,
 )
-"""What an idle cluster commits, beside the commands of its steward."""
+"""The background commands that even an idle cluster commits, in addition to its steward's commands. They are not
+reported as changes."""
 
 _NAMES_MAX = 10
 
@@ -62,7 +64,8 @@ _decode_space = msgspec.msgpack.Decoder(Space).decode
 
 
 class Changes(NamedTuple):
-    """The `number` of changes, and the `names` of the first. `is_complete` is false if the log begins too late."""
+    """A summary of the client and operator commands in a part of a log: their `number`, and the `names` of the first
+    few. `is_complete` is False if the log starts too late to contain all of them."""
 
     number: int
     names: list[str]
@@ -71,8 +74,11 @@ class Changes(NamedTuple):
 
 @dataclass
 class MetadataSource:
-    """`examine` fills in all but the first three fields. `start` and `revision` are those of the database, and `start`
-    is None if that is unusable. `end` and `time_ms` are those of the last valid entry."""
+    """A member folder, mirror or backup file from which a recovery can read metadata.
+
+    `examine` fills in all but the first three fields. `start` and `revision` describe the database, and `start` is None
+    if the database is unusable. `end` and `time_ms` describe the last valid log entry.
+    """
 
     kind: Literal["member", "mirror", "backup"]
     path: Path
@@ -89,7 +95,7 @@ class MetadataSource:
     log: Log = field(default_factory=lambda: Log("", ""))
     landmarks: tuple[Landmark, ...] = ()
     is_fork: bool = False
-    """Whether most other sources are of another history."""
+    """Whether this source is from a fork: its log history differs from that of most other sources."""
 
     @property
     def database(self) -> Path:
@@ -99,33 +105,37 @@ class MetadataSource:
         return next_file(self.path) if is_installing else self.path / "store" / DATA_FILE
 
     def setup(self) -> bytes:
-        """The packed setup of the source's host, or no bytes."""
+        """Return the packed setup (configuration) of the source's host, or empty bytes if it is not available."""
         with suppress(TrilithError, OSError):
             return self.mirror.setup() if self.mirror else read_setup(self.path)
         return b""
 
     def entries(self, since: LogPosition) -> Iterator[Entry]:
-        """The valid entries after a position. If a file has changed since `examine`, that is noted in `damage`."""
+        """Yield the valid log entries after `since`. If a file has become unreadable since `examine`, the error is
+        recorded in `damage`."""
         return self._noting_damage(self.log.entries(since))
 
     def own_entries(self) -> Iterator[Entry]:
-        """The entries after the database. Unless the source is damaged, those after a hole were never synced."""
+        """Yield the log entries that follow the source's own database. In an undamaged source, entries after a hole
+        were never synced, and are omitted."""
         start = self.start or LogPosition()
         return self.entries(start) if self.damage else self._noting_damage(furthest(self.log.spans, start).entries())
 
     def differs(self, other: "MetadataSource") -> bool:
-        """Whether one of both is from a fork of the other. What cannot be read again proves nothing."""
+        """Return whether the log histories of the two sources have forked. Returns False if a source cannot be read
+        again."""
         with suppress(Corrupt, OSError):
             return self._trace().differs(other._trace())
         return False
 
     def _trace(self) -> Trace:
-        """A journal may end with entries that were never committed. A mirror has no such entries."""
+        """Return the source's log history, for detecting forks. A journal may end with entries that were never
+        committed, whereas a mirror has only committed entries."""
         committed = None if self.mirror else self.start or LogPosition()
         return Trace([*self.landmarks, *self.log.landmarks(committed)], self.log)
 
     def drop_unreadable(self) -> bool:
-        """Forget the entries that cannot be read again, as on a failing drive. Returns whether there were any."""
+        """Drop the log entries that cannot be read again, as on a failing drive. Returns whether any were dropped."""
         before = self.log.spans
         self.log.spans = [
             one
@@ -141,7 +151,7 @@ class MetadataSource:
             self.damage = self.damage or str(error)
 
     def changes_after(self, position: LogPosition) -> Changes:
-        """The commands of clients and operators that follow a position."""
+        """Summarize the commands of clients and operators in the log after `position`."""
         number, names = 0, list[str]()
         for entry in self.entries(position):
             if is_batch(entry.data):
@@ -162,7 +172,8 @@ class _DatabaseFacts(msgspec.Struct):
 
 
 def examine(source: MetadataSource) -> MetadataSource:
-    """Find out how far a source reaches. Reads its log, but only a few rows."""
+    """Determine a source's cluster, the log range that it covers and any damage, and return the completed source. Reads
+    its entire log, but only a few rows."""
     if isinstance(found := attempt(partial(_read_database, source), _DatabaseFacts), str):
         source.damage = found
     else:
@@ -188,7 +199,8 @@ def examine(source: MetadataSource) -> MetadataSource:
 
 
 def sources_in(folder: Path) -> list[MetadataSource]:
-    """The members and mirrors in one folder of a server, examined. What cannot be listed is left out."""
+    """Find and examine the members and mirrors in one folder of a server. Directories that cannot be listed are
+    skipped."""
     found = [MetadataSource("member", one) for one in folder.glob("meta-*") if not one.suffix]
     for disk in (folder, *folder.glob("chunk-*")):
         with suppress(OSError):
@@ -197,7 +209,8 @@ def sources_in(folder: Path) -> list[MetadataSource]:
 
 
 def verify_member(source: MetadataSource) -> None:
-    """Note as damage what keeps an examined member from starting or serving. Reads all its rows."""
+    """Verify all rows of an examined member, and record in `damage` anything that would keep it from starting or
+    serving."""
     if (start := source.start) is None:
         return
     if reason := attempt(partial(_verify_database, source.database), str):
@@ -205,11 +218,18 @@ def verify_member(source: MetadataSource) -> None:
     elif start.entry and not (source.path / MARKER_FILE).exists():
         has_start = any(one.first - 1 <= start.entry <= one.last for one in source.log.spans)
         if not has_start and source.log.last_index != start.entry:
-            source.damage = source.damage or f"its journal does not continue its database at entry {start.entry}"
+            source.damage = (
+                source.damage
+                or f"its journal lacks the log entries that follow its database, which ends at entry {start.entry}"
+            )
 
 
 def copy_compact(database: Path, file: Path) -> None:
-    """The copy has no list of free pages, whose damage no checksum shows. Raises Corrupt (StoreRot), OSError."""
+    """Write a compacted copy of a database to `file`. The copy has no list of free pages, in which damage could go
+    undetected by checksums.
+
+    Raises Corrupt (StoreRot) if the database is damaged, and OSError if a file cannot be read or written.
+    """
     with errors(database), closing(open_file(database)) as env, file.open("wb") as target:
         env.copyfd(target.fileno(), compact=True)
 
@@ -222,7 +242,8 @@ def _verify_database(database: Path) -> str:
 
 
 def _read_journal(source: MetadataSource) -> None:
-    """Raises Corrupt (JournalRot) for damage that would stop the member, or that lies after its database."""
+    """Read a member's journal into `source.log`. Raises Corrupt (JournalRot) for damage that would stop the member, or
+    that affects entries after its database."""
     disk, folder = ReadingDisk(), source.path / "journal"
     source.log.read_journal(folder)
     source.owner = read_owner(disk, folder)
@@ -230,13 +251,13 @@ def _read_journal(source: MetadataSource) -> None:
         raise Corrupt("JournalRot", f"{folder} has no valid journal")
     last = replay_all(disk, folder, source.owner, skim=True).index.next_index - 1
     if source.start is not None and (reached := furthest(source.log.spans, source.start).end.entry) < last:
-        raise Corrupt("JournalRot", f"{folder} has an invalid record or a gap after entry {reached}")
+        raise Corrupt("JournalRot", f"the journal in {folder} has an invalid record or a gap after log entry {reached}")
 
 
 def _read_mirror(source: MetadataSource, mirror: Mirror) -> None:
-    """Raises as `Mirror.entries`."""
+    """Read a mirror's log into `source.log`, and verify its entries. Errors of `Mirror.entries` are passed on."""
     source.log.read(place := SegmentFile(*mirror.log_place()))
-    if not source.log.incarnation:  # the base does not say where the entries begin
+    if not source.log.incarnation:  # the log's start offset is unknown, so search for its header
         with place.path.open("rb") as file:
             for offset in range(0, os.fstat(file.fileno()).st_size, FOOTER_BYTES):
                 header = decode_header(os.pread(file.fileno(), HEADER_BYTES, offset))
@@ -267,11 +288,11 @@ def _read_database(source: MetadataSource) -> _DatabaseFacts:
 
 
 def _name_of_change(envelope: msgspec.Raw) -> str:
-    """The command with its bucket and key; empty for upkeep."""
+    """Describe a command by its type, bucket and key. Returns an empty string for background commands."""
     try:
         command = _decode_envelope(envelope).command
     except UNDECODABLE:
-        return "a command of a later release"
+        return "an unknown command of a later Trilith release"
     if isinstance(command, _UPKEEP) or bool(getattr(command, "epoch", 0)):
         return ""
     path = [text for name in ("bucket", "key") if isinstance(text := getattr(command, name, None), str)]
@@ -279,8 +300,12 @@ def _name_of_change(envelope: msgspec.Raw) -> str:
 
 
 def attempt[T](function: Callable[[], T], result: type[T]) -> T | str:
-    """As `isolated`, but returns the reason if the source is damaged. Raises OSError for a full disk, Unavailable and
-    Refused (NewerProgram), since another source would lose data for no reason."""
+    """Run `function` in a child process (`isolated`). Returns its result, or the error message if the source is
+    damaged.
+
+    Errors that do not indicate damage are raised, because falling back to another source would lose data needlessly:
+    OSError for a full disk, Unavailable, and Refused (NewerProgram).
+    """
     try:
         return isolated(function, result)
     except UnknownMeaning as error:
@@ -292,4 +317,4 @@ def attempt[T](function: Callable[[], T], result: type[T]) -> T | str:
 
 
 def newer_program(error: UnknownMeaning) -> Refused:
-    return Refused("NewerProgram", f"{error}; install the release that the cluster ran")
+    return Refused("NewerProgram", f"{error}; install the Trilith release that the cluster was running")

@@ -1,4 +1,4 @@
-"""Queries on named keys, and their results. Members below level 3 lack them."""
+"""Queries on named encryption keys, and their results. They require feature level 3."""
 
 import msgspec
 
@@ -8,19 +8,23 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.named_keys import KeyUse, NamedKey
 
 ALL_VERSIONS = 1 << 62
-"""As a newest version, it makes `FindOutdatedKeys` find every use of a key."""
+"""A version number above all real ones. Pass it as a key's newest version to make `FindOutdatedKeys` find every use of
+the key."""
 
 
 class NamedKeyFound(msgspec.Struct, frozen=True, tag="named_key_found"):
-    """A key, or None if none has the name, as of an access revision."""
+    """The result of `GetNamedKey`, as of `access_revision`. `key` is None if no key has that name."""
 
     key: NamedKey | None
     access_revision: int
 
 
 class ListedKey(msgspec.Struct, frozen=True, array_like=True):
-    """A name with its key, and the use of each version that has any. A use with another id than the key's, or under a
-    name without a key, counts what a removal has made unreadable."""
+    """A named key in a listing, with the usage of each key version that is in use.
+
+    `key` is None if the key has been removed. A usage entry whose id differs from the id of `key` counts objects that
+    the removal of a key has made unreadable.
+    """
 
     name: str
     key: NamedKey | None
@@ -28,7 +32,7 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def outdated(self) -> int:
-        """The versions and uploads that use an older version of the key."""
+        """The number of object versions and uploads that still use an older version of the key."""
         key = self.key
         if key is None:
             return 0
@@ -41,7 +45,8 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def needed(self) -> NamedKey | None:
-        """The key with its newest version, and the older ones that are in use."""
+        """The key with only the versions that are still needed: the newest version, and older versions that are in
+        use."""
         key = self.key
         if key is None:
             return None
@@ -50,19 +55,21 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def unreadable(self) -> int:
-        """The versions and uploads that use a removed key of this name."""
+        """The number of object versions and uploads that are unreadable because they use a removed key with this
+        name."""
         return sum(use.total for use in self.uses if self.key is None or use.key_id != self.key.key_id)
 
 
 class NamedKeysFound(msgspec.Struct, frozen=True, tag="named_keys_found"):
-    """One page of names in order. `more` says whether others follow."""
+    """One page of named keys, sorted by name. `more` means that more keys follow."""
 
     keys: tuple[ListedKey, ...]
     more: bool
 
 
 class OutdatedKeysFound(msgspec.Struct, frozen=True, tag="outdated_keys_found"):
-    """Versions and uploads with their encryption, by the keys of their rows. `cursor` is None at the end."""
+    """One page of versions and uploads that use an outdated key version. `rows` maps each row key to its encryption.
+    `cursor` is None on the last page."""
 
     rows: dict[bytes, Encryption]
     cursor: bytes | None
@@ -74,16 +81,17 @@ class GetNamedKey(Query[NamedKeyFound], frozen=True, tag="get_named_key"):
 
 
 class ListNamedKeys(Query[NamedKeysFound], frozen=True, tag="list_named_keys"):
-    """The names after `after` that have a key or a use."""
+    """List the named keys after the name `after`, including removed keys that objects still use."""
 
     after: str = ""
 
 
 class FindOutdatedKeys(Query[OutdatedKeysFound], frozen=True, tag="find_outdated_keys"):
-    """The versions and uploads after `cursor` whose keys were wrapped by an older version than the one that `newest`
-    has for that key id. One result has at most `REWRAPS_MAX`.
+    """Find the versions and uploads after `cursor` whose object keys are wrapped by an outdated version of a named key.
+    `newest` maps each key id to its newest version. One result has at most `REWRAPS_MAX` entries.
 
-    `named` asks for their `names`. `bucket_id` and `prefix` limit the scan. Members below level 4 ignore all three.
+    `named` requests the objects' `names` too. `bucket_id` and `prefix` limit the scan. Members below level 4 ignore all
+    three.
     """
 
     newest: dict[str, int]

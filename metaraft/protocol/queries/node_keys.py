@@ -8,8 +8,11 @@ from metaraft.protocol.node_keys import HostState, SharedFiles
 
 
 class NodeKeysFound(msgspec.Struct, frozen=True, tag="trust_found"):
-    """`level` is the cluster's feature level. `registry` is None if the client knows it. `version` changes
-    with all the rest; if it is that of the query, the files and hosts are left out too."""
+    """The result of `GetNodeKeys`.
+
+    `level` is the cluster's feature level. `registry` is None if the client already has it. `version` changes whenever
+    any other field changes; if it equals the query's `version`, `files` and `hosts` are omitted too.
+    """
 
     level: int
     registry: Registry | None = msgspec.field(name="register")
@@ -19,8 +22,11 @@ class NodeKeysFound(msgspec.Struct, frozen=True, tag="trust_found"):
 
 
 class GetNodeKeys(Query[NodeKeysFound], frozen=True, tag="get_trust"):
-    """The registry, the shared files and the states of the hosts. `known` is the signature of the client's registry.
-    `version` is that of an earlier response with this registry, or 0."""
+    """Read the registry of node keys, the shared files and the states of the hosts.
+
+    `known` is the signature of the registry that the client already has. `version` comes from an earlier response with
+    that registry, or is 0.
+    """
 
     known: bytes = b""
     version: int = 0

@@ -1,6 +1,7 @@
 """Queries on objects and their versions, and the results of these queries.
 
-The `bucket` of a query may be an alias (`metaraft.protocol.bucket_snapshots`). The result has the bucket itself.
+The `bucket` of a query may be a snapshot alias (`metaraft.protocol.bucket_snapshots`). The result then contains the
+underlying bucket.
 """
 
 import msgspec
@@ -15,13 +16,20 @@ from metaraft.protocol.search import Filter
 
 
 class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
-    """`holders` maps each chunk id to the disks that hold the chunk. A holder that was just added may be missing;
-    `GetHolders` returns all holders. `parts` has the requested parts of an `Assembled` version. `current` is True if
-    the key has no newer version. Coded chunks have no `holders`; `stripes` has the first ones that a read needs, and
-    `GetStripes` returns the others. `key` is set for a version in chunks, which a long read may have to find again.
-    `restored_until_ms` is the end of its restore from an archive, or 0 if no restore lasts; so also in listings.
-    `alias` is set if the query named one. Then `last_tags` has the tags that the version has now, or had at its end,
-    if these may be others."""
+    """An object version, with the information that is needed to read its data.
+
+    * `holders` maps each chunk id to the disks that store the chunk. A holder that was just added may be missing;
+      `GetHolders` returns all holders.
+    * `parts` has the requested parts of an `Assembled` version.
+    * `current` is True if the key has no newer version.
+    * `stripes` has the first erasure-coded chunks that a read needs, which are not in `holders`. `GetStripes` returns
+      the others.
+    * `key` is set for a version stored in chunks, which a long read may have to look up again.
+    * `restored_until_ms` is the time at which its restore from an archive expires, or 0 if no restore is active.
+      Listings use the same convention.
+    * `alias` is set if the query used a snapshot alias. If the tags may have changed since that snapshot, `last_tags`
+      has the version's current tags, or its last tags before it was deleted.
+    """
 
     bucket: Bucket
     version: Version
@@ -43,8 +51,8 @@ class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
 
 
 class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A version or delete marker in a listing. `latest`: the newest of its key. `tags` and `lock` are set only
-    `with_details`. `attributes` are as in `ListedObject`."""
+    """A version or delete marker in a listing. `latest` marks the newest version of its key. `tags` and `lock` are set
+    only if the query has `with_details`. `attributes` works as in `ListedObject`."""
 
     key: str
     revision: int
@@ -66,8 +74,9 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
-    """One page of versions. `next_after` is where to continue: the (key, revision) of the last entry or row read, or
-    (prefix, None) after a common prefix. It is None at the end. A filter has `skipped` this many rows."""
+    """One page of versions. `next_after` is where the next page starts: the (key, revision) of the last entry or row
+    read, or (prefix, None) after a common prefix. It is None on the last page. `skipped` counts the rows that a
+    lifecycle filter has omitted."""
 
     bucket: Bucket
     versions: tuple[ListedVersion, ...]
@@ -77,8 +86,8 @@ class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
 
 
 class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A version in a listing. If the query asks for them, `attributes` has the whole version with an empty body of the
-    same type. Members of releases up to level 3 never set that field."""
+    """The current version of an object in a listing. If the query has `with_attributes`, `attributes` is the complete
+    version with an empty body of the same type. Members of releases up to level 3 never set that field."""
 
     key: str
     revision: int
@@ -95,8 +104,11 @@ class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ObjectsFound(msgspec.Struct, frozen=True, tag="objects_found"):
-    """At most `limit` entries, objects and prefixes together. `next_after` is where to continue, None at the end. It is
-    the last entry or key read, followed by U+0000 if the key has a common prefix that was not listed yet."""
+    """One page of objects and common prefixes, with at most `limit` entries in total.
+
+    `next_after` is where the next page starts, or None on the last page. It is the last entry or key read, followed by
+    U+0000 if that key has a common prefix that was not listed yet.
+    """
 
     objects: tuple[ListedObject, ...]
     prefixes: tuple[str, ...]
@@ -105,7 +117,8 @@ class ObjectsFound(msgspec.Struct, frozen=True, tag="objects_found"):
 
 
 class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
-    """The current version of a key, or the version `which`. With `with_holders` the result has the chunks' holders.
+    """Read the current version of a key, or the version `which`. With `with_holders`, the result also lists the disks
+    that store its chunks.
 
     For an `Assembled` version the result also has parts. If `part` is set, it has the part with that number, if that
     part exists. Otherwise, with `with_holders`, it has the first parts that a read from `offset` needs; a negative
@@ -114,7 +127,7 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
     only this many bytes from `offset` on.
 
     A delete marker is returned as a version with the body `DeleteMarker`, even if it is the current version. Refused:
-    NoSuchBucket; NoSuchKey, or NoSuchVersion for `which`. A null version cannot be named by its revision.
+    NoSuchBucket; NoSuchKey, or NoSuchVersion for `which`. A null version cannot be selected by its revision.
     """
 
     bucket: str
@@ -127,9 +140,11 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
 
 
 class GetParts(Query[PartsFound], frozen=True, tag="get_parts"):
-    """Parts of a completed object, with the holders of their chunks. The result has the leading parts of `numbers` in
-    their order: up to 256 chunks, and at least one part. Refused: NoSuchUpload, if the object is gone or never had the
-    first requested part."""
+    """Read parts of a completed multipart object, with the disks that store their chunks.
+
+    The result has the leading parts of `numbers` in their order: up to 256 chunks, and at least one part. Refused:
+    NoSuchUpload, if the object is gone or never had the first requested part.
+    """
 
     upload_id: bytes
     numbers: tuple[int, ...]
@@ -137,7 +152,8 @@ class GetParts(Query[PartsFound], frozen=True, tag="get_parts"):
 
 
 class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
-    """One page of all versions, in byte order of their keys, with the newest version of each key first.
+    """List one page of all versions in a bucket, in byte order of their keys, with the newest version of each key
+    first.
 
     The page starts after the version `after_revision` of `after_key`, or after all versions of that key if
     `after_revision` is None. With `after_null` it starts after the key's null version, or before all versions of the
@@ -155,18 +171,21 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     with_details: bool = False
     with_attributes: bool = False
     after_id: str = ""
-    """The id of the version after which the page starts. It takes the place of `after_revision`."""
+    """The id of the version after which the page starts. If set, it overrides `after_revision`."""
     sieve: Sieve | None = None
-    """Ignored with a delimiter, in an alias, and by members that do not know level 6."""
+    """A filter that omits keys for which no lifecycle rule can be due. It is ignored with a delimiter, in a snapshot
+    alias, and by members that do not support level 6."""
     last_key: str = ""
-    """Unless it is empty, the listing ends after this key. Ignored in an alias, and by those members too."""
+    """If not empty, the last key to list. It is ignored in a snapshot alias, and by members that do not support level
+    6."""
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):
-    """One page of current versions, in byte order of their keys.
+    """List one page of the current versions in a bucket, in byte order of their keys.
 
-    The page has the keys and common prefixes that are greater than `after`, compared as UTF-8 bytes. A common prefix
-    sorts as itself. If a page ended with a common prefix, the next page continues after all keys under that prefix.
+    The page has the keys and common prefixes that are greater than `after`, compared as UTF-8 bytes. A common prefix is
+    sorted like a key with the same text. If a page ended with a common prefix, the next page continues after all keys
+    under that prefix.
 
     No key contains U+0000. So an `after` with that character is only a position among the keys, and the common prefix
     around that position may still be listed. The query reads at most `limits.scan_rows_max` rows. Refused:
@@ -182,8 +201,11 @@ class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):
 
 
 class FindObjects(Query[ObjectsFound], frozen=True, tag="find_objects"):
-    """As `ListObjects` without a delimiter, for the objects that meet a filter. It is a query of its own because an
-    older member ignores an unknown field, but refuses an unknown query. Refused: NoSuchBucket, InvalidArgument."""
+    """List the current objects that match a search filter, like `ListObjects` without a delimiter.
+
+    This is a separate query because an older member would ignore an unknown field, but refuses an unknown query.
+    Refused: NoSuchBucket, InvalidArgument.
+    """
 
     bucket: str
     filter: Filter

@@ -7,8 +7,8 @@ from metaraft.protocol.quotas import Quota
 
 
 class QuotasFound(msgspec.Struct, frozen=True, tag="quotas_found"):
-    """`cursor` is where a listing continues, None at its end. For `GetQuotas`, `upload_bytes` has for each quota the
-    part of its used bytes that is in unfinished uploads."""
+    """A list of quotas. `cursor` is where the next page starts, or None on the last page. For `GetQuotas`,
+    `upload_bytes` has for each quota the number of its used bytes that belong to unfinished uploads."""
 
     quotas: tuple[Quota, ...]
     cursor: bytes | None = None
@@ -16,23 +16,23 @@ class QuotasFound(msgspec.Struct, frozen=True, tag="quotas_found"):
 
 
 class GetQuotas(Query[QuotasFound], frozen=True, tag="get_quotas"):
-    """The quotas that apply to a bucket: its own, and then its owner's. Refused: NoSuchBucket."""
+    """Read the quotas that apply to a bucket: its own quota, followed by its owner's. Refused: NoSuchBucket."""
 
     bucket: str
 
 
 class ListQuotas(Query[QuotasFound], frozen=True, tag="list_quotas"):
-    """One page of all quotas."""
+    """List one page of all quotas."""
 
     cursor: bytes = b""
 
 
 class CheckRoom(Query[QuotasFound], frozen=True, tag="check_room"):
-    """Whether the quotas of a bucket have room for `size` bytes under `key`: as a version, or as the `part` that is
-    named by its upload's id and its number. The result has no quotas.
+    """Check that the quotas of a bucket allow a write of `size` bytes under `key`. The write is a new version, or the
+    `part` given by upload id and part number. The result lists no quotas.
 
-    With `may_repeat`, a current version of that size may stem from an earlier attempt of the same request, which then
-    needs no room. Refused: NoSuchBucket, QuotaExceeded.
+    With `may_repeat`, a current version of the same size may come from an earlier attempt of the same request, so the
+    write needs no additional quota. Refused: NoSuchBucket, QuotaExceeded.
     """
 
     bucket: str

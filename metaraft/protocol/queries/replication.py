@@ -8,7 +8,8 @@ from metaraft.protocol.replication import Ancestor, Difference, Link, Rules, Wai
 
 
 class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
-    """Links, each with the date since which its oldest version waits. `GetReplication` also sets the other fields."""
+    """Replication links, each with the time since which its oldest unsent version has been waiting. Only
+    `GetReplication` sets the other fields."""
 
     links: tuple[tuple[Link, int | None], ...]
     bucket: Bucket | None = None
@@ -19,34 +20,36 @@ class LinksFound(msgspec.Struct, frozen=True, tag="links_found"):
 
 
 class DifferencesFound(msgspec.Struct, frozen=True, tag="differences_found"):
-    """The first differences of each kind."""
+    """The first few differences of each kind that the verification of a replication link has found."""
 
     differences: tuple[Difference, ...]
 
 
 class BacklogFound(msgspec.Struct, frozen=True, tag="backlog_found"):
-    """The oldest waiting version of each key, in the order of the keys. A page that has ended among the keys of other
-    slices names the last key that it has `skipped`."""
+    """One page of a replication backlog: the oldest waiting version of each key, sorted by key. If the page ended while
+    skipping keys of other stewards' slices, `skipped` is the last skipped key."""
 
     waiting: tuple[Waiting, ...]
     skipped: str = ""
 
 
 class GetReplication(Query[LinksFound], frozen=True, tag="get_replication"):
-    """The rules and the links of a bucket. Refused: NoSuchBucket."""
+    """Read the replication rules and links of a bucket. Refused: NoSuchBucket."""
 
     bucket: str
 
 
 class ListLinks(Query[LinksFound], frozen=True, tag="list_links"):
-    """All links, also the removed ones."""
+    """List all replication links, including removed links that are not cleaned up yet."""
 
 
 class ListBacklog(Query[BacklogFound], frozen=True, tag="list_backlog"):
-    """Up to `limit` keys of a backlog, from the key `start` on. Keys that the search for existing versions has not
-    passed are left out, because their older versions may still enter the backlog. With `express`, only the keys
-    that clients have changed while the link is copying, wherever the search is. The keys are in the slices of `epoch`;
-    0 stands for all slices."""
+    """List up to `limit` keys in the backlog of a replication link, starting at the key `start`.
+
+    Keys that the scan for existing versions has not reached are omitted, because their older versions may still enter
+    the backlog. With `express`, the query lists only the keys that clients have changed during the link's initial copy,
+    regardless of that scan. Only keys in the slices of the steward's share `epoch` are listed; 0 means all slices.
+    """
 
     link: int
     start: str = ""
@@ -56,7 +59,7 @@ class ListBacklog(Query[BacklogFound], frozen=True, tag="list_backlog"):
 
 
 class ListDifferences(Query[DifferencesFound], frozen=True, tag="list_differences"):
-    """What the latest verification of a link has found."""
+    """List the differences that the latest verification of a replication link has found."""
 
     link: int
 

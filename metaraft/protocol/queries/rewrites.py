@@ -9,13 +9,14 @@ from metaraft.protocol.rewrites import Queued, RewriteProgress
 
 
 class RewritesFound(msgspec.Struct, frozen=True, tag="rewrites_found"):
-    """The progress by the name of the bucket."""
+    """The rewrite progress of each bucket, by bucket name."""
 
     buckets: dict[str, RewriteProgress]
 
 
 class ListedQueued(msgspec.Struct, frozen=True, array_like=True):
-    """A queued version. It may have ended, and exist only as a preserved version."""
+    """A version that is queued for a rewrite. It may have been deleted, and exist only in snapshots or in the
+    history."""
 
     key: str
     revision: int
@@ -23,16 +24,19 @@ class ListedQueued(msgspec.Struct, frozen=True, array_like=True):
 
 
 class QueuedFound(msgspec.Struct, frozen=True, tag="queued_found"):
-    """`cursor` is None at the end."""
+    """One page of the versions that are queued for a rewrite. `cursor` is None on the last page."""
 
     versions: tuple[ListedQueued, ...]
     cursor: bytes | None
 
 
 class Survey(msgspec.Struct, tag="survey"):
-    """Sums over versions with `content_bytes`, of which some would be rewritten. Their files take `stored_bytes`, and
-    would take `planned_bytes`; `written_bytes` of these would be new, and at most `largest_bytes` for one version.
-    Chunks that copies share count for each copy. `cursor` is None at the end."""
+    """An estimate of what changing a bucket's scheme or encryption would rewrite, for one page of its versions.
+
+    The versions have `content_bytes` in total. Their files currently occupy `stored_bytes`, and would occupy
+    `planned_bytes`. `written_bytes` would have to be written, and at most `largest_bytes` for a single version. Chunks
+    that several copies share count for each copy. `cursor` is None on the last page.
+    """
 
     content_bytes: int = 0
     rewritten: int = 0
@@ -45,12 +49,15 @@ class Survey(msgspec.Struct, tag="survey"):
 
 
 class ListRewrites(Query[RewritesFound], frozen=True, tag="list_rewrites"):
-    """The buckets that have queued versions."""
+    """List the buckets that have versions queued for a rewrite, with their progress."""
 
 
 class ListQueued(Query[QueuedFound], frozen=True, tag="list_queued"):
-    """One page of a bucket's queued versions in the slices of `epoch` (0: all slices), without the versions whose goal
-    has changed. Refused: NoSuchBucket."""
+    """List one page of a bucket's versions that are queued for a rewrite.
+
+    Only versions in the slices of the steward's share `epoch` are listed (0: all slices). Versions whose target format
+    has changed are omitted. Refused: NoSuchBucket.
+    """
 
     bucket: str
     cursor: bytes = b""
@@ -59,7 +66,7 @@ class ListQueued(Query[QueuedFound], frozen=True, tag="list_queued"):
 
 
 class GetQueued(Query[ObjectFound], frozen=True, tag="get_queued"):
-    """A version that `ListQueued` has listed. Refused: NoSuchBucket, NotQueued."""
+    """Read a version that `ListQueued` has listed for a rewrite. Refused: NoSuchBucket, NotQueued."""
 
     bucket: str
     key: str
@@ -67,8 +74,8 @@ class GetQueued(Query[ObjectFound], frozen=True, tag="get_queued"):
 
 
 class SurveyBucket(Query[Survey], frozen=True, tag="survey_bucket"):
-    """What would change in one page of a bucket's versions if the bucket had `scheme`, and with `encrypt` if it were to
-    encrypt them. Refused: NoSuchBucket, InvalidScheme."""
+    """Estimate, for one page of a bucket's versions, what would be rewritten if the bucket had `scheme`. With
+    `encrypt`, assume that the versions are also encrypted. Refused: NoSuchBucket, InvalidScheme."""
 
     bucket: str
     scheme: Scheme

@@ -1,16 +1,16 @@
-"""The query for the sessions of the console that were ended."""
+"""The query for the web console sessions that have been signed out."""
 
 import msgspec
 
 from metaraft.protocol.command_and_query import Query
 
 EVERY_SESSION = b""
-"""In place of an id: all sessions that were issued up to the time beside it."""
+"""A wildcard session id. An entry with this id signs out all sessions that were issued up to the entry's time."""
 
 
 class SignOuts(msgspec.Struct, frozen=True, tag="sign_outs"):
-    """A SIGN_OUT row: the `ended` sessions of one owner as expiry and id, in order. All its sessions that expire up to
-    `floor_s` have ended too."""
+    """The signed-out console sessions of one owner (a SIGN_OUT row). `ended` has their (expiry, id) pairs in order. All
+    sessions of the owner that expire at or before `floor_s` are signed out too."""
 
     ended: tuple[tuple[int, bytes], ...] = ()
     floor_s: int = 0

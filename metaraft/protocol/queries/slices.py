@@ -1,4 +1,4 @@
-"""The query for the slices that each steward holds."""
+"""The query that lists which slices of the background work each steward owns."""
 
 import msgspec
 
@@ -7,10 +7,10 @@ from metaraft.protocol.slices import Share
 
 
 class SharesFound(msgspec.Struct, frozen=True, tag="shares_found"):
-    """The shares that have not expired, by the name of their steward. None below level 4."""
+    """The unexpired share (set of slices) of each steward, by steward name. `shares` is None below feature level 4."""
 
     shares: dict[str, Share] | None
 
 
 class ListShares(Query[SharesFound], frozen=True, tag="list_shares"):
-    """The shares of all stewards."""
+    """List the slices of the background work that each steward owns."""

@@ -1,4 +1,4 @@
-"""The queries on stripes: the chunks of coded schemes, each stored as k + m fragments."""
+"""Queries on stripes. A stripe is an erasure-coded chunk, stored as k + m fragments."""
 
 import msgspec
 
@@ -15,7 +15,8 @@ class ListedFragment(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ListedStripe(msgspec.Struct, frozen=True, array_like=True):
-    """A stripe with its fragments in order, data first. With a `count` of 0 it will become garbage."""
+    """An erasure-coded chunk with its fragments in order, data fragments first. `count` is its reference count; at 0 it
+    will become garbage."""
 
     scheme: Coded
     chunk_id: bytes
@@ -25,7 +26,7 @@ class ListedStripe(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def holders(self) -> list[tuple[bytes, ...]]:
-        """The holders of each fragment."""
+        """The disks that store each fragment."""
         return [fragment.holders for fragment in self.fragments]
 
 
@@ -34,8 +35,8 @@ class StripesFound(msgspec.Struct, frozen=True, tag="stripes_found"):
 
 
 class GetStripes(Query[StripesFound], frozen=True, tag="get_stripes"):
-    """The stripes of at most 200 chunks under `scheme`, or under all schemes. Garbage is left out. Refused:
-    TooManyChunks, InvalidScheme."""
+    """Read the fragments and their locations for at most 200 erasure-coded chunks, under `scheme` or under all schemes.
+    Garbage is omitted. Refused: TooManyChunks, InvalidScheme."""
 
     chunk_ids: tuple[bytes, ...]
     scheme: Coded | None = None
@@ -46,7 +47,8 @@ class CodingsFound(msgspec.Struct, frozen=True, tag="codings_found"):
 
 
 class ListCodings(Query[CodingsFound], frozen=True, tag="list_codings"):
-    """The schemes of the referenced stripes. A scheme with too many stripes to search counts as referenced."""
+    """List the erasure coding schemes that referenced chunks use. A scheme with too many stripes to search counts as
+    being in use."""
 
 
 type StripeQuery = GetStripes | ListCodings

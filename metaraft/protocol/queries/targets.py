@@ -1,4 +1,4 @@
-"""Queries on targets."""
+"""Queries on targets, the external destinations of notifications and replication."""
 
 import msgspec
 
@@ -9,19 +9,19 @@ from metaraft.protocol.targets import (
 
 
 class TargetsFound(msgspec.Struct, frozen=True, tag="targets_found"):
-    """Targets in the order of their names."""
+    """Notification and replication targets, sorted by name."""
 
     targets: tuple[Target, ...]
 
 
 class GetTarget(Query[TargetsFound], frozen=True, tag="get_target"):
-    """The one target of that name. Refused: NoSuchTarget."""
+    """Read the target with this name. Refused: NoSuchTarget."""
 
     name: str
 
 
 class ListTargets(Query[TargetsFound], frozen=True, tag="list_targets"):
-    """All targets."""
+    """List all notification and replication targets."""
 
 
 type TargetQuery = GetTarget | ListTargets

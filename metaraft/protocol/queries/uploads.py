@@ -12,9 +12,11 @@ class UploadFound(msgspec.Struct, frozen=True, tag="upload_found"):
 
 
 class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
-    """One page of the parts of `upload`, as of the upload's `generation`. `more`: parts with higher numbers follow.
+    """One page of the parts of `upload`, as of the upload's `generation`. `more` means that parts with higher numbers
+    follow.
 
-    `chunks` has the references of each part with sealed checksums, by its number. Its seal covers them.
+    For each part with encrypted checksums, `chunks` maps the part number to its chunk references. The part's seal
+    authenticates these references.
     """
 
     bucket: Bucket
@@ -25,8 +27,8 @@ class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
 
 
 class UploadsFound(msgspec.Struct, frozen=True, tag="uploads_found"):
-    """`next_after` is the (key, upload id) to continue after, or None at the end. An empty id means after the whole key
-    or common prefix."""
+    """One page of a bucket's multipart uploads. `next_after` is the (key, upload id) after which the next page starts,
+    or None on the last page. An empty id means after all uploads of that key or common prefix."""
 
     bucket: Bucket
     uploads: tuple[Upload, ...]
@@ -35,14 +37,15 @@ class UploadsFound(msgspec.Struct, frozen=True, tag="uploads_found"):
 
 
 class StaleUploadsFound(msgspec.Struct, frozen=True, tag="stale_uploads_found"):
-    """`uploads` has (bucket name, key, upload id) for each upload. `cursor` is where to continue, None at the end."""
+    """One page of old multipart uploads, as (bucket name, key, upload id). `cursor` is where the next page starts, or
+    None on the last page."""
 
     uploads: tuple[tuple[str, str, bytes], ...]
     cursor: bytes | None
 
 
 class GetUpload(Query[UploadFound], frozen=True, tag="get_upload"):
-    """An upload in progress. Refused: NoSuchBucket, NoSuchUpload."""
+    """Read a multipart upload that is in progress. Refused: NoSuchBucket, NoSuchUpload."""
 
     bucket: str
     key: str
@@ -50,8 +53,8 @@ class GetUpload(Query[UploadFound], frozen=True, tag="get_upload"):
 
 
 class ListParts(Query[PartsListed], frozen=True, tag="list_parts"):
-    """Parts of an upload with numbers above `after`, in order, at most `limit` (up to 1,000).
-    Refused: NoSuchBucket, NoSuchUpload."""
+    """List at most `limit` (up to 1,000) parts of an upload with numbers above `after`, in order. Refused:
+    NoSuchBucket, NoSuchUpload."""
 
     bucket: str
     key: str
@@ -61,7 +64,8 @@ class ListParts(Query[PartsListed], frozen=True, tag="list_parts"):
 
 
 class ListUploads(Query[UploadsFound], frozen=True, tag="list_uploads"):
-    """One page of a bucket's uploads, in byte order of their keys, then of their ids (the order of their creation).
+    """List one page of a bucket's uploads, in byte order of their keys, and then of their ids (the order of their
+    creation).
 
     The page starts after the upload `after_id` of `after_key`, or after all uploads of that key if `after_id` is empty.
     Common prefixes work as in `ListObjects`. Refused: NoSuchBucket.
@@ -76,8 +80,8 @@ class ListUploads(Query[UploadsFound], frozen=True, tag="list_uploads"):
 
 
 class ListStaleUploads(Query[StaleUploadsFound], frozen=True, tag="list_stale_uploads"):
-    """Uploads of all buckets that were created before `made_before_ms`, in order of their rows after `cursor`. Refused:
-    BadQuery, for an invalid cursor."""
+    """List the uploads of all buckets that were created before `made_before_ms`, in row order and starting after
+    `cursor`. Refused: BadQuery, for an invalid cursor."""
 
     made_before_ms: int
     cursor: bytes = b""

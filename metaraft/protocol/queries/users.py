@@ -1,4 +1,5 @@
-"""The queries of level 1 on users and access keys, and their results. `metaraft.protocol.iam` has the later ones."""
+"""The original queries on users and access keys (feature level 1), and their results. Later queries are in
+`metaraft.protocol.iam`."""
 
 import msgspec
 
@@ -16,24 +17,24 @@ class UserFound(msgspec.Struct, frozen=True, tag="user_found"):
 
 
 class UsersFound(msgspec.Struct, frozen=True, tag="users_found"):
-    """Users in order of their names, each with its access keys. `more`: others follow."""
+    """One page of users, sorted by name, each with the ids of its access keys. `more` means that more users follow."""
 
     users: tuple[tuple[User, tuple[str, ...]], ...]
     more: bool
 
 
 class GetAccessKey(Query[AccessKeyFound], frozen=True, tag="get_access_key"):
-    """A key and its user. Refused: NoSuchAccessKey."""
+    """Read an access key and its user. Refused: NoSuchAccessKey."""
 
     access_key: str
 
 
 class ListUsers(Query[UsersFound], frozen=True, tag="list_users"):
-    """Users with their access keys (without secrets), sorted by name and starting after the name `after`. A page may
-    have fewer than `limit` entries without being the last page.
+    """List users with their access keys (without secrets), sorted by name and starting after the name `after`. A page
+    may have fewer than `limit` entries without being the last page.
 
-    With `accounts_only`, a page has no keys. Besides the users that are accounts, it has only the last user that was
-    read, after which the next page begins. An older member ignores that field.
+    With `accounts_only`, the page has no keys and lists only the root users of accounts. It also includes the last user
+    that was read, which is the cursor for the next page. Members of older releases ignore that field.
     """
 
     after: str = ""
@@ -42,7 +43,8 @@ class ListUsers(Query[UsersFound], frozen=True, tag="list_users"):
 
 
 class GetUser(Query[UserFound], frozen=True, tag="get_user"):
-    """A user by canonical id or, if that is empty, by email address. Refused: NoSuchUser, also for a deleted user."""
+    """Read a user by canonical id or, if that is empty, by email address. Refused: NoSuchUser, also for a deleted
+    user."""
 
     canonical_id: str = ""
     email: str = ""

@@ -1,5 +1,5 @@
-"""Makes the salvaged rows of access control consistent. Any lost policy may have had a Deny, so whoever may have had
-one gets a policy that denies everything."""
+"""Makes the salvaged rows of access control consistent. Any lost policy may have contained a Deny, so every identity
+that may have had a lost policy gets a policy that denies everything."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -30,11 +30,11 @@ def repair_access(rows: Draft, now_s: int, report: Report) -> None:
     _index(rows)
     if rows.gaps.within(below(prefix(Kind.SIGN_OUT))):
         sign_out_all(rows, now_s)
-        report(Closed("sessions", "of the console", "sign-outs may be lost"))
+        report(Closed("sessions", "of the web console", "the records of signed-out sessions may be lost"))
     for one in listed_keys(rows):
         if one.key is not None and one.name != DEFAULT_KEY and named_key_key(one.name) in rows.gaps:
             rows.store(named_key_key(one.name), replace(one.key, enabled=False, users=()))
-            report(Closed("key", one.name, "it may have been disabled or removed, and its users are lost"))
+            report(Closed("key", one.name, "the key may have been disabled or removed, and its list of users is lost"))
 
 
 def _identities(rows: Draft) -> Iterator[Identity]:
@@ -49,7 +49,11 @@ def _new_policy(rows: Draft, policy_id: str, account: str, name: str) -> None:
 
 
 def _repair_policies(rows: Draft, report: Report) -> None:
-    """A lost policy keeps its name if that is known, because `ldap.policies` would fall back on a built-in policy."""
+    """Recreate lost managed policies, and replace each lost default document with one that denies everything.
+
+    A lost policy keeps its name if the name is known, because `ldap.policies` would otherwise fall back on a built-in
+    policy.
+    """
     for key, value in rows.each(Kind.ENTITY_NAME):
         (account, _, name), policy_id = key[1:].decode().partition("\0"), access.decode_name(value)
         if name[0] == "p" and rows.get(entity_key("policy", policy_id)) is None:
@@ -57,14 +61,21 @@ def _repair_policies(rows: Draft, report: Report) -> None:
     for key, value in rows.each(Kind.POLICY):
         policy = access.decode_policy(value)
         if rows.get(default := document_key(policy.policy_id, policy.default)) is None:
-            if policy.account == AWS_ACCOUNT:  # nobody can edit it, and the API makes it again
+            if policy.account == AWS_ACCOUNT:  # a built-in policy, which the API recreates when needed
                 rows.delete(key)
                 continue
             rows.put(default, _DENY_ALL)
-            report(Closed("policy", policy.name, "its document is lost, so it denies everything", policy.account))
+            report(
+                Closed(
+                    "policy",
+                    policy.name,
+                    "its policy document is lost, and has been replaced by one that denies everything",
+                    policy.account,
+                )
+            )
         versions = tuple(one for one in policy.versions if rows.get(document_key(policy.policy_id, one.number)))
         if versions != policy.versions:
-            report(Lost(f"former versions of the policy {policy.name}"))
+            report(Lost(f"previous versions of the policy {policy.name}"))
         rows.store(key, replace(policy, versions=versions))
         rows.store(access.name_key(access.entity_of(policy)), policy.policy_id)
 
@@ -73,16 +84,16 @@ def _repair_identity(rows: Draft, old: Identity, report: Report) -> None:
     new = replace(old, attached=tuple(one for one in old.attached if rows.get(entity_key("policy", one))))
     lost = ["an attached policy"] * (new != old)
     if not isinstance(new, Group) and new.boundary and not rows.get(entity_key("policy", new.boundary)):
-        new, lost = replace(new, boundary=""), [*lost, "its boundary"]
+        new, lost = replace(new, boundary=""), [*lost, "its permissions boundary"]
     if isinstance(new, User):
         groups = tuple(one for one in new.groups if rows.get(entity_key("group", one)))
-        new, lost = replace(new, groups=groups), lost + ["a group"] * (groups != new.groups)
-    if old.account and rows.gaps.within(below(inline_key(old))):  # the root of an account has no policies
+        new, lost = replace(new, groups=groups), lost + ["a group membership"] * (groups != new.groups)
+    if old.account and rows.gaps.within(below(inline_key(old))):  # an account's root user has no policies
         lost.append("an inline policy")
     if lost:
         new = replace(new, attached=tuple(dict.fromkeys((*new.attached, _closing_policy(rows, old.account)))))
         kind = access.kind_of(old)
-        assert kind != "profile", "an instance profile is no identity"
+        assert kind != "profile", "an instance profile is not an identity"
         rows.store(user_key(old.name) if kind == "user" else entity_key(kind, access.id_of(old)), new)
         report(Closed(kind, old.name, f"it may have lost {' and '.join(lost)}", old.account))
 
@@ -96,7 +107,8 @@ def _closing_policy(rows: Draft, account: str) -> str:
 
 
 def _drop_ownerless(rows: Draft, report: Report) -> None:
-    """A later user of the same name must inherit nothing."""
+    """Delete the access keys, policy documents and role references whose owner is lost, so that a later user or role
+    with the same name inherits nothing."""
     for key, value in rows.each(Kind.ACCESS_KEY):
         if rows.get(user_key((one := access.decode_access_key(value)).user)) is None:
             rows.delete(key)

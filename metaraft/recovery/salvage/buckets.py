@@ -1,4 +1,5 @@
-"""Makes the salvaged rows of buckets consistent, and closes each bucket that may have lost a limit on its access."""
+"""Makes the salvaged rows of buckets consistent, and blocks access to each bucket that may have lost an access
+restriction."""
 
 import json
 from collections.abc import Mapping
@@ -26,7 +27,8 @@ from metaraft.state.counters import Counters
 from metaraft.state.replication_backlog import put_waiting
 
 _LIMITING = (*ACCESS_SETTINGS, "tagging", "cors")
-"""Conditions of policies read a bucket's tags, and a bucket without CORS rules may allow all origins."""
+"""The bucket settings whose loss could widen access. They include the tags, which policy conditions read, and CORS,
+because a bucket without CORS rules may allow all origins."""
 
 _OWN_KINDS = (
     *(Kind.SETTING, Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN, Kind.INVENTORY, Kind.CONVERSION, Kind.TWIN, Kind.UPLOAD),
@@ -35,7 +37,7 @@ _OWN_KINDS = (
 
 
 def rows_of(bucket: Bucket, kind: Kind = Kind.BUCKET) -> bytes:
-    """The key of a bucket's row, or the prefix of its rows of a kind."""
+    """Return the key of a bucket's own row, or the key prefix of the bucket's rows of another kind."""
     return bucket_key(bucket.space, bucket.bucket_id, kind)
 
 
@@ -44,7 +46,8 @@ def bucket_id_of(key: bytes) -> int:
 
 
 def name_bucket(rows: Draft, bucket: Bucket) -> Bucket:
-    """Store a bucket under its name, or under a similar one if that is taken."""
+    """Store a bucket under its name, or under that name with a numeric suffix if the name is taken. Returns the bucket
+    as stored."""
     name, number = bucket.name, 1
     while rows.get(name_key(bucket.name)) is not None:
         bucket = replace(bucket, name=f"{name[:55]}-{(number := number + 1)}")
@@ -54,11 +57,12 @@ def name_bucket(rows: Draft, bucket: Bucket) -> Bucket:
 
 
 def find_buckets(rows: Draft, around: Surroundings, report: Report) -> dict[int, Bucket]:
-    """All buckets by their ids, with those whose rows had to be made again."""
+    """Rebuild the bucket rows and the name index, and return all buckets by id. A bucket whose row is lost is recreated
+    with safe defaults."""
     names = {decode_name(value).bucket_id: key[1:].decode() for key, value in rows.each(Kind.NAME)}
     keys, found = [bucket_key(DEFAULT_SPACE, one) for one in reversed(rows.bucket_ids())], {}
     rows.clear(Kind.NAME)
-    for key in sorted(keys, key=rows.gaps.__contains__):  # certain and later buckets keep their names
+    for key in sorted(keys, key=rows.gaps.__contains__):  # on a name conflict, undamaged and newer buckets win
         number, row = bucket_id_of(key), rows.get(key)
         if row is None and key not in rows.gaps:
             continue
@@ -77,7 +81,8 @@ def find_buckets(rows: Draft, around: Surroundings, report: Report) -> dict[int,
 
 
 def _guarded(rows: Draft, bucket: Bucket) -> Bucket:
-    """With versioning no write destroys a version, and with object lock the locks of its versions can be managed."""
+    """Return a bucket whose row is doubtful with safe settings. Versioning is enabled, so that no write destroys a
+    version. Object lock is enabled if any version has a lock, so that the lock can be managed."""
     is_locked = any(decode_version(value).lock for _, value in rows.each(rows_of(bucket, Kind.VERSION)))
     return replace(bucket, versioning="enabled", lock=bucket.lock or (BucketLock() if is_locked else None))
 
@@ -85,7 +90,7 @@ def _guarded(rows: Draft, bucket: Bucket) -> Bucket:
 def _maybe_close(rows: Draft, bucket: Bucket, report: Report) -> None:
     lost = [name for name in _LIMITING if setting_key(bucket.space, bucket.bucket_id, name) in rows.gaps]
     if rows_of(bucket) in rows.gaps:
-        lost += ["owner", "default retention", "default encryption", "history", "versioning (it is on)"]
+        lost += ["owner", "default retention", "default encryption", "history", "versioning (it has been enabled)"]
     if lost:
         key, arn = setting_key(bucket.space, bucket.bucket_id, BUCKET_POLICY), f"arn:aws:s3:::{bucket.name}"
         former = (rows.get(key) or b"").partition(b"\0")[0].decode()
@@ -96,13 +101,14 @@ def _maybe_close(rows: Draft, bucket: Bucket, report: Report) -> None:
 
 
 def repair_features(rows: Draft, counters: Counters, buckets: dict[int, Bucket], report: Report) -> None:
-    """Repair the rows of lifecycle, inventories, jobs, feeds and replication, once the versions are final."""
+    """Repair the rows of lifecycle rules, inventories, jobs, change feeds and replication. Call this after it is
+    decided which versions are kept."""
     rows.clear(Kind.INVENTORY_DUE, Kind.REPORT_FILE)
     for key, value in rows.each(Kind.JOB):
         job = replace(decode_job(value), state="failed", error="the metadata was damaged")
         rows.delete(key)
         rows.store(job_key(DEFAULT_SPACE, job.job_id, Kind.ENDED_JOB), job)
-        report(Lost(f"the rest of the {job.scope.kind} with the id {job.job_id}", job.scope.bucket))
+        report(Lost(f"the unfinished part of the {job.scope.kind} job with the id {job.job_id}", job.scope.bucket))
     for number, bucket in buckets.items():
         _restart_reports(rows, bucket)
         buckets[number] = replace(
@@ -158,7 +164,7 @@ def _has_feed(rows: Draft, counters: Counters, bucket: Bucket, report: Report) -
         for one in subscriptions:
             progress = replace(one.progress, cursor=revision, ahead=0, failing=0)
             feeds.put_subscription(rows, space, replace(one, generation=revision, progress=progress))
-        report(Lost("the changes in the feed", bucket.name))
+        report(Lost("the contents of the change feed", bucket.name))
     rows.store(rows_of(bucket, Kind.FEED), feed)
     return feed.state == "on"
 
@@ -176,7 +182,8 @@ def _links(rows: Draft, bucket: Bucket, report: Report) -> tuple[int, ...]:
 
 
 def _fill_backlogs(rows: Draft, counters: Counters, buckets: Mapping[int, Bucket]) -> None:
-    """Versions say where they have yet to go. The verification after a restore finds what else a target lacks."""
+    """Rebuild the replication backlogs from the delivery states that the versions record. The verification after a
+    restore finds anything else that a target lacks."""
     for link in replication.all_links(rows, DEFAULT_SPACE):
         bucket, key = buckets.get(link.bucket_id), replication.link_key(DEFAULT_SPACE, link.link_id)
         if bucket is None or link.link_id not in bucket.replication:

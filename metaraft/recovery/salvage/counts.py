@@ -1,4 +1,4 @@
-"""Counts references, usage and quotas again, from the versions and uploads that a salvage has kept."""
+"""Recomputes reference counts, usage and quotas from the versions and uploads that a salvage has kept."""
 
 from collections import defaultdict
 from collections.abc import Mapping
@@ -25,7 +25,10 @@ _decode_assembly = msgspec.msgpack.Decoder(Assembly).decode
 
 
 def count_anew(rows: Draft, counters: Counters, buckets: Mapping[int, Bucket], around: Surroundings) -> None:
-    """Scratch rows mark the parts that are in use, and the chunks whose holders are unknown."""
+    """Recompute all chunk reference counts, usage counters and quotas from the salvaged versions and uploads.
+
+    Temporary scratch rows mark the parts that are in use, and the chunks whose holders are unknown.
+    """
     _reset(rows, counters, buckets)
     for key, value in rows.each(Kind.VERSION, Kind.PAST):
         bucket, version = buckets[bucket_id_of(key)], lookups.decode_version(value)
@@ -52,7 +55,8 @@ def _reset(rows: Draft, counters: Counters, buckets: Mapping[int, Bucket]) -> No
     for bucket in buckets.values():
         is_due = lookups.is_converting(rows, bucket) or has_gap(bucket, Kind.CONVERSION, Kind.REWRITE)
         rows.clear(rows_of(bucket, Kind.CONVERSION))
-        if is_due and counters.state.level >= 2 and rows_of(bucket) not in rows.gaps:  # else its scheme is a guess
+        # The scheme of a doubtful bucket row is only a guess.
+        if is_due and counters.state.level >= 2 and rows_of(bucket) not in rows.gaps:
             convert_bucket(counters, bucket)
         if has_gap(bucket, Kind.VERSION, Kind.PAST, Kind.TWIN):
             rows.clear(rows_of(bucket, Kind.TWIN))
@@ -63,7 +67,7 @@ def _reset(rows: Draft, counters: Counters, buckets: Mapping[int, Bucket]) -> No
     for name, one in all_classes(rows).items():
         rows.store(class_key(name), DefinedClass(one.storage_class))
     for key, _ in rows.each(Kind.NAMED_KEY):
-        if key.partition(b"\0")[2]:  # a use
+        if key.partition(b"\0")[2]:  # a usage counter, not the key itself
             rows.delete(key)
 
 
@@ -95,7 +99,7 @@ def _reference_body(rows: Draft, bucket: Bucket, version: Version) -> None:
 
 def _keep_part(rows: Draft, upload_id: bytes, number: int) -> None:
     part = lookups.find_part(rows, DEFAULT_SPACE, upload_id, number)
-    assert part is not None, "incomplete versions and uploads were removed"
+    assert part is not None, "versions and uploads with missing parts must have been removed earlier"
     rows.put(SCRATCH + schema.part_key(DEFAULT_SPACE, upload_id, number), b"")
     _reference(rows, part)
 
@@ -123,7 +127,8 @@ def _reference_file(rows: Draft, key: bytes, size: int, stripe: bytes) -> None:
 
 
 def _find_holders(rows: Draft, counters: Counters, around: Surroundings) -> None:
-    """Repair finds the replicas on the disks of other hosts."""
+    """Find the holders of the chunks whose rows were lost, by listing the replicas on this host's disks. The steward's
+    repair later finds the replicas on other hosts."""
     if rows.first(*below(SCRATCH + schema.prefix(Kind.CHUNK))) is None:
         return
     schemes = lookups.chunk_schemes(rows, DEFAULT_SPACE)
@@ -136,7 +141,11 @@ def _find_holders(rows: Draft, counters: Counters, around: Surroundings) -> None
 
 
 def _drop_unused(rows: Draft, revision: int) -> None:
-    """The fragments of an unused stripe lose their rows, which may be incomplete, and are collected as orphans."""
+    """Delete the rows of unused parts and stripes, and queue unreferenced chunks for garbage collection.
+
+    The fragment rows of an unused stripe may be incomplete, so they are deleted, and the files are collected as
+    orphans.
+    """
     for key, _ in rows.each(Kind.PART, Kind.PART_CHUNKS):
         if rows.get(SCRATCH + schema.prefix(Kind.PART) + key[1:]) is None:
             rows.delete(key)

@@ -1,4 +1,4 @@
-"""The database that a salvage works on. Blocking. Its memory is bounded, because it commits in batches."""
+"""The working database of a salvage. All methods block. Its memory use is bounded, because it commits in batches."""
 
 import shutil
 from collections.abc import Iterator
@@ -16,15 +16,18 @@ from metaraft.rows.schema import APPLIED_KEY, SCHEMA, Kind, prefix
 from metaraft.storage.inspect import FORMAT_KEY, Applied, Format, hash_bytes
 
 SCRATCH = ALL_ROWS[1]
-"""Begins the keys of rows that a step keeps for itself, and clears at its end."""
+"""The key prefix of temporary rows, which a salvage step writes for its own use and deletes when it finishes."""
 
 _TRANSACTION_BYTES = 32 * MIB
 _PAGE_BYTES = 4096
 
 
 class Draft:
-    """Implements `metaraft.rows.schema.Rows`, and allows writes during a scan. The rows are those after the entry
-    `position`. Revisions above `exact_until`, if there is one, are not those that the cluster gave."""
+    """The working database of a salvage. It implements `metaraft.rows.schema.Rows`, and allows writes during a scan.
+
+    The rows reflect the log up to the entry `position`. If `exact_until` is set, revisions above it differ from the
+    revisions that the original cluster assigned.
+    """
 
     def __init__(self, folder: Path, position: LogPosition) -> None:
         folder.mkdir(mode=0o700)
@@ -51,12 +54,12 @@ class Draft:
             start = row[0] + b"\0"
 
     def each(self, *starts: Kind | bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The rows of these kinds, or with these prefixes."""
+        """Yield the rows of these kinds, or with these key prefixes."""
         for start in starts:
             yield from self.scan(*below(prefix(start) if isinstance(start, Kind) else start))
 
     def bucket_ids(self) -> list[int]:
-        """The buckets that have a row, a name or objects."""
+        """Return the sorted ids of all buckets that have a bucket row, a name or objects."""
         kinds = (Kind.BUCKET, Kind.VERSION, Kind.PAST, Kind.UPLOAD)
         named = {decode_name(row).bucket_id for _, row in self.each(Kind.NAME)}
         return sorted(named.union(*(buckets_with(self, DEFAULT_SPACE, kind) for kind in kinds)))
@@ -71,7 +74,7 @@ class Draft:
         self.put(key, encode_row(value))
 
     def delete(self, key: bytes) -> None:
-        """The row need not exist."""
+        """Delete a row if it exists."""
         if self._rows.get(key) is not None:
             self._rows.delete(key)
             self._wrote(0)
@@ -81,7 +84,8 @@ class Draft:
             self.delete(key)
 
     def finish(self, cluster_id: str) -> int:
-        """Make it the database of a cluster, and close it. Returns its size."""
+        """Add the format and applied-position rows that make this a valid database of the cluster, and close it.
+        Returns its size in bytes."""
         self._rows.note(FORMAT_KEY, encode_row(Format(SCHEMA, cluster_id)))
         self._rows.note(APPLIED_KEY, encode_row(Applied(self.position.entry, self.set_hash, self.position.term)))
         self._txn.commit()
@@ -90,7 +94,7 @@ class Draft:
         return size
 
     def discard(self) -> None:
-        """Close and remove it. Can be repeated."""
+        """Close the database and delete its folder. Safe to call more than once."""
         self._env.close()
         shutil.rmtree(self.folder, ignore_errors=True)
 

@@ -1,4 +1,4 @@
-"""What a salvage needs from its caller, and what it reports."""
+"""The inputs that a salvage needs from its caller, and the losses that it reports."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -10,7 +10,7 @@ from metaraft.recovery.salvage.rules import RULES
 from metaraft.rows.schema import Kind, bucket_key, prefix
 
 CLOSING_POLICY = "closed-by-recovery"
-"""The named policy that closes a user, a group or a role."""
+"""The name of the deny-all policy that a salvage attaches to a user, group or role that may have lost a policy."""
 
 _BY_OBJECT = (Kind.VERSION, Kind.UPLOAD, Kind.PAST, Kind.FORMER)
 _BY_NAME = (Kind.USER, Kind.ACCESS_KEY, Kind.TARGET, Kind.EDGE, Kind.NAMED_KEY, Kind.SETTING, Kind.SUBSCRIPTION)
@@ -18,7 +18,8 @@ _IN_BUCKET = (*_BY_OBJECT, Kind.SETTING, Kind.INVENTORY, Kind.SUBSCRIPTION, Kind
 
 
 class Lost(NamedTuple):
-    """`what` is lost, with names from `first` to `last`. An empty name is no limit. A gap may have been empty."""
+    """A report that a salvage has lost data. `what` describes the data, and `first` and `last` bound the affected
+    names; an empty name means no bound. `is_certain` is False for a gap, which may have been empty."""
 
     what: str
     bucket: str = ""
@@ -28,9 +29,12 @@ class Lost(NamedTuple):
 
 
 class Closed(NamedTuple):
-    """Something that was closed for safety. An `object` is hidden by the delete marker with the `revision`. A `copy`
-    is a doubtful version in a bucket of its own, and its `former` is the object's name. The `former` of a bucket is
-    its policy."""
+    """A report that a salvage has blocked or hidden something for safety.
+
+    The kind `object` is hidden by the delete marker with the `revision`. The kind `copy` is a doubtful version that was
+    moved to a separate bucket, and `former` is its original name. For the kind `bucket`, `former` is its previous
+    policy.
+    """
 
     kind: Literal["bucket", "object", "copy", "user", "group", "role", "policy", "key", "sessions", "clock"]
     name: str
@@ -45,8 +49,12 @@ type Report = Callable[[Lost | Closed], None]
 
 @dataclass(frozen=True)
 class Surroundings:
-    """What the host knows beside the rows. `root` is the name of the root user, and `copies` the default of buckets.
-    `replicas` yields the ids of the disk and the chunk for all replicas on the `disks`. An unknown level is 0."""
+    """The information that the recovering host has apart from the metadata rows.
+
+    `root` is the name of the root user, and `copies` is the default number of replicas for buckets. `founding_level` is
+    the feature level at which the cluster was created, or 0 if unknown. `replicas` yields (disk id, chunk id) for each
+    replica on the `disks`.
+    """
 
     root: str
     copies: int
@@ -57,7 +65,7 @@ class Surroundings:
 
 
 def name_gaps(gaps: Gaps, buckets: Mapping[int, Bucket]) -> Iterator[Lost]:
-    """The gaps in all kinds that cannot be made again, objects first."""
+    """Yield a report of possible loss for each gap in the row kinds that cannot be rebuilt, starting with objects."""
     for kind, (_, noun) in sorted(RULES.items(), key=lambda rule: rule[0] != Kind.VERSION):
         starts = {"": prefix(kind)}
         if kind in _IN_BUCKET:

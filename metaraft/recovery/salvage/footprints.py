@@ -1,4 +1,4 @@
-"""The rows that a command may have changed, if its effect cannot be repeated. Pure reads."""
+"""Determines which rows a command may have changed, for commands that cannot be replayed exactly. Only reads rows."""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -55,13 +55,14 @@ _KIND_IN_BUCKET: dict[type, Kind] = {
 
 
 def is_upkeep(command: object) -> bool:
-    """Whether clients see the same objects and permissions without this command, or the steward does its work again."""
+    """Return whether a command is background work that can be lost safely: clients see the same objects and permissions
+    without it, or the steward will redo it."""
     is_stewards = bool(getattr(command, "epoch", 0)) and not isinstance(command, jobs.AdvanceJob)
     return is_stewards or isinstance(command, iam.ReportKeyUse)
 
 
 class Footprint:
-    """The ranges for the command of an envelope."""
+    """Computes the key ranges of the rows that the command in an envelope may have changed."""
 
     def __init__(self, rows: Draft, envelope: Envelope) -> None:
         self._rows, self._envelope = rows, envelope
@@ -107,7 +108,8 @@ class Footprint:
             case iam.RemoveUser() | iam.JoinAccount():
                 yield only(user_key(command.name))
             case _ if type(command).__module__ == iam.__name__ and not isinstance(command, _ADDING):
-                yield below(prefix(Kind.INLINE_POLICY))  # this closes all users, groups and roles
+                # A gap in the inline policies blocks all users, groups and roles.
+                yield below(prefix(Kind.INLINE_POLICY))
 
     def _of_steps(self, command: jobs.AdvanceJob | jobs.RenamePrefix) -> Iterator[Range]:
         space, keys = self._envelope.space, [step.key for step in command.steps]
@@ -127,7 +129,7 @@ class Footprint:
         return (below(bucket_key(self._envelope.space, one, kind) + rest) for one in self._ids(name))
 
     def _ids(self, name: str) -> Iterable[int]:
-        """The ids that a bucket may have."""
+        """Return the ids that the bucket with this name may have. There may be several if its name row is lost."""
         rows = self._rows
         if (known := dict(self._envelope.buckets).get(name)) is not None:
             return [known]

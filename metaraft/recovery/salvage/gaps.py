@@ -1,4 +1,5 @@
-"""A set of ranges of keys. Pure. Its size follows the damage, and not the database."""
+"""A set of key ranges, which records where a salvaged database has lost rows. Does no I/O. Its size depends on the
+amount of damage, not on the size of the database."""
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
@@ -6,10 +7,10 @@ from collections.abc import Iterable, Iterator
 from metaraft.rows.schema import STATE_KEY, successor
 
 type Range = tuple[bytes, bytes]
-"""The keys from the first up to before the second."""
+"""A range of row keys: the start (inclusive) and the stop (exclusive)."""
 
 ALL_ROWS: Range = (STATE_KEY, b"\xf0")
-"""The keys of all replicated rows."""
+"""The key range that contains all replicated rows."""
 
 
 def only(key: bytes) -> Range:
@@ -17,15 +18,15 @@ def only(key: bytes) -> Range:
 
 
 def below(start: bytes) -> Range:
-    """The keys with this prefix."""
+    """Return the range of all keys that have the prefix `start`."""
     return start, successor(start)
 
 
 class Gaps:
-    """Disjoint ranges, in order."""
+    """The key ranges whose rows are unknown, kept disjoint and sorted."""
 
     def __init__(self, ranges: Iterable[Range] = ()) -> None:
-        self._edges: list[bytes] = []  # starts and stops in turn
+        self._edges: list[bytes] = []  # alternating start and stop keys of the ranges
         for one in ranges:
             self.add(one)
 
@@ -45,7 +46,7 @@ class Gaps:
         self._set(keys, 1)
 
     def within(self, keys: Range) -> list[Range]:
-        """The parts of the gaps that lie in a range."""
+        """Return the intersections of the gaps with the range `keys`."""
         start, stop = keys
         low, high = bisect_right(self._edges, start), bisect_left(self._edges, stop)
         edges = [start] * (low % 2) + self._edges[low:high] + [stop] * (high % 2) if start < stop else []

@@ -1,7 +1,8 @@
-"""Merges all that damaged sources have into one backup file. Blocking, and changes no source.
+"""Merges the surviving rows of damaged sources into one backup file. All functions block, and no source is modified.
 
-The copies are taken from the oldest to the newest. The log carries the rows so far to the next copy, where they fill
-that copy's gaps. Without such a log they are doubtful, unless the copy's set hash confirms them.
+The database copies are processed from the oldest to the newest. Replaying the log advances the rows collected so far to
+the position of the next copy, where they fill that copy's gaps. Without such a log they are doubtful, unless the copy's
+set hash confirms them.
 """
 
 import shutil
@@ -56,8 +57,12 @@ def salvage(
     *,
     beyond: LogPosition | None = None,
 ) -> Manifest | None:
-    """Write and verify the file, unless the sources of one cluster reach no state `beyond` a known one. Raises Corrupt
-    (NoMetadata), Refused (NewerProgram), OSError."""
+    """Merge the damaged sources of one cluster into a verified backup file, and return its manifest. Returns None if
+    the sources reach no state newer than `beyond`.
+
+    Raises Corrupt (NoMetadata) if nothing can be salvaged, Refused (NewerProgram) if a later release wrote the data,
+    and OSError if the file cannot be written.
+    """
     work, logs = file.with_name(f"{file.name}.salvage"), sorted(sources, key=lambda one: one.end, reverse=True)
     shutil.rmtree(work, ignore_errors=True)
     work.mkdir(mode=0o700)
@@ -89,14 +94,15 @@ class _Merge:
         self._files: list[PageFile] = []
         self._copies: list[_Copy] = []
         for source in logs:
-            with suppress(OSError):  # the file is gone
+            with suppress(OSError):  # skips a database file that is missing
                 self._files.append(file := PageFile(stack.enter_context(source.database.open("rb")).fileno()))
                 self._copies += self._copies_in(source, file)
         self._copies.sort(key=lambda one: one.position)
         self.end = max([logs[0].end, *(one.position for one in self._copies)])
 
     def run(self) -> tuple[Draft, bool]:
-        """The newest rows, and whether they are exactly those of the cluster."""
+        """Merge all copies and replay the logs. Returns the newest rows, and whether they are exactly the cluster's
+        rows."""
         rows = self._first_rows()
         is_whole = not rows.gaps
         for number, copy in enumerate(self._copies):
@@ -126,7 +132,8 @@ class _Merge:
         return rows
 
     def _first_rows(self) -> Draft:
-        """The rows of a new cluster if a log begins there; otherwise nothing is known."""
+        """Return the rows from which the merge starts: the rows of a new cluster if a log starts at the cluster's
+        creation, and otherwise one gap that covers all rows."""
         rows, level = self._draft("first", LogPosition()), self._around.founding_level
         if level and furthest(self._spans, rows.position).pieces:
             initialize(rows, level)
@@ -149,7 +156,8 @@ class _Merge:
             )
 
     def _repeated(self, rows: Draft) -> set[bytes]:
-        """The idempotency keys of the commands that a client may still repeat, if their results may be lost."""
+        """Return the idempotency keys of the applied commands that a client may still retry. The set is empty unless
+        their stored results may be lost."""
         keys, now_ms = set[bytes](), state_of(rows).state_time_ms
         for source in self._logs if rows.gaps.within(below(prefix(Kind.RESULTS))) else ():
             for entry in takewhile(lambda one: one.index <= rows.position.entry, source.entries(LogPosition())):
@@ -158,7 +166,8 @@ class _Merge:
         return keys
 
     def _read(self, copy: _Copy, rows: Draft, older: Draft) -> bool:
-        """Returns whether the set hash confirms the rows."""
+        """Read a database copy into `rows`, and fill its gaps from `older`. Returns whether the copy's set hash
+        confirms the result."""
         for row in copy.tree.rows(rows.gaps, self._work):
             if row.key[0] != Kind.LOCAL:
                 rows.put(row.key, row.stored[:-4])
@@ -173,7 +182,8 @@ class _Merge:
         return is_whole
 
     def _add_outdated(self, rows: Draft) -> None:
-        """Add the newest row that any page has for each additional key in the gaps."""
+        """Search all pages of all files, including outdated pages, for rows in the gaps. Add the newest such row for
+        each key that is still missing."""
         for file in self._files if rows.gaps else ():
             for transaction, row in any_rows(file, rows.gaps):
                 age, best = transaction.to_bytes(8), rows.get(SCRATCH + row.key)
@@ -184,7 +194,7 @@ class _Merge:
 
 
 def _fill(rows: Draft, older: Draft) -> None:
-    """Fill the gaps of a copy with the rows of an older one."""
+    """Fill the gaps in `rows` with the rows of an older copy."""
     unknown = _unknown(older, rows.gaps) if older.position == rows.position else Gaps([ALL_ROWS])
     if space_key(DEFAULT_SPACE) in rows.gaps:
         rows.exact_until = older.exact_until
@@ -199,7 +209,8 @@ def _fill(rows: Draft, older: Draft) -> None:
 
 
 def _unknown(older: Draft, wanted: Gaps) -> Gaps:
-    """The gaps of an older copy, and its rows whose revisions contradict another copy."""
+    """Return the key ranges in which an older copy cannot be trusted: its gaps, and its rows whose revisions may differ
+    from the cluster's."""
     unknown = Gaps(older.gaps)
     if older.exact_until is not None:
         unknown.add((prefix(Kind.PAST), prefix(Kind.BACKUP)))

@@ -1,6 +1,7 @@
-"""Decides which salvaged versions stay, and hides those that may not be the newest of their keys.
+"""Decides which salvaged versions are kept, and hides the versions that may not be the newest of their keys.
 
-A doubtful version moves to a bucket that only root can reach, because it may have been deleted, replaced or restricted.
+A doubtful version is moved to a bucket that only root can access, because it may have been deleted, replaced or
+restricted.
 """
 
 from collections.abc import Iterator
@@ -24,7 +25,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.objects import invalid_part
 
 NOBODY = "lost+found"
-"""The owner of doubtful versions. No account has this id."""
+"""The owner id of doubtful versions that were moved to a lost-and-found bucket. No account has this id."""
 
 _PART_KINDS = (Kind.PART, Kind.PART_CHUNKS)
 
@@ -34,8 +35,8 @@ def marker(bucket: Bucket, revision: int, date_ms: int) -> Version:
 
 
 def sort_out(rows: Draft, counters: Counters, buckets: dict[int, Bucket], report: Report) -> dict[int, Bucket]:
-    """Remove the versions and uploads that are incomplete or doubtful; their keys join the gaps. Returns the new
-    buckets with the doubtful versions."""
+    """Remove the versions and uploads that are incomplete or doubtful, and add their keys to the gaps. Doubtful
+    versions that are complete move to new lost-and-found buckets, which are returned by id."""
     aside: dict[int, Bucket] = {}
     first_new = counters.state.next_bucket_id
     for key, value in rows.each(Kind.VERSION, Kind.PAST):
@@ -52,7 +53,15 @@ def sort_out(rows: Draft, counters: Counters, buckets: dict[int, Bucket], report
                 aside[number] = _bucket_beside(rows, counters, buckets[number])
             _set_aside(rows, aside[number], key, version)
             new, old = (f"{one[number].name}/{object_key_of(key)}" for one in (aside, buckets))
-            report(Closed("copy", new, "it may be outdated or deleted", revision=version.revision, former=old))
+            report(
+                Closed(
+                    "copy",
+                    new,
+                    "this object version may have been replaced or deleted",
+                    revision=version.revision,
+                    former=old,
+                )
+            )
     for key, value in rows.each(Kind.UPLOAD):
         if not _is_whole_upload(rows, decode_upload(value)):
             rows.delete(key)
@@ -61,7 +70,8 @@ def sort_out(rows: Draft, counters: Counters, buckets: dict[int, Bucket], report
 
 
 def hide_outdated(rows: Draft, counters: Counters, bucket: Bucket, report: Report) -> None:
-    """Put a delete marker on each key that may have lost a newer version or marker, and write the NULL rows."""
+    """Put a delete marker on each key that may have lost a newer version or delete marker, and rebuild the index of
+    null versions (NULL rows)."""
     if bucket.versioning == "off":
         return
     for versions, group in groupby(rows.each(rows_of(bucket, Kind.VERSION)), lambda row: row[0][:-REVISION_BYTES]):
@@ -73,7 +83,7 @@ def hide_outdated(rows: Draft, counters: Counters, bucket: Bucket, report: Repor
                 rows.store(schema.version_key(versions, revision), marker(bucket, revision, counters.state.date_ms))
                 name = f"{bucket.name}/{object_key_of(key)}"
                 report(Closed("object", name, "a newer version or a delete marker may be lost", revision=revision))
-            if version.null and has_null:  # the later null version has replaced it
+            if version.null and has_null:  # a newer null version has replaced this one
                 rows.delete(key)
             elif version.null and not is_newest:
                 rows.store(prefix(Kind.NULL) + versions[1:], version.revision)
@@ -81,7 +91,7 @@ def hide_outdated(rows: Draft, counters: Counters, bucket: Bucket, report: Repor
 
 
 def index_given_ids(rows: Draft) -> None:
-    """Write the GIVEN_ID rows of the versions that stay."""
+    """Rebuild the index of version ids that were copied from other stores (GIVEN_ID rows)."""
     rows.clear(Kind.GIVEN_ID)
     for key, value in rows.each(Kind.VERSION, Kind.PAST):
         if (id_row := given_id_key(key, decode_version(value))) is not None:
@@ -96,7 +106,8 @@ def _bucket_beside(rows: Draft, counters: Counters, old: Bucket) -> Bucket:
 
 
 def _set_aside(rows: Draft, bucket: Bucket, key: bytes, version: Version) -> None:
-    """It gets a legal hold if it may have got one, or a longer retention, since."""
+    """Store a doubtful version in the lost-and-found bucket. If the bucket has object lock, the version gets a legal
+    hold, because a hold or a longer retention may have been lost."""
     lock = replace(version.lock or Lock(), hold=True) if bucket.lock else None
     moved = replace(version, owner=NOBODY, null=False, acl=None, lock=lock, replicas=None, ended=0, stored_id="")
     rows.store(rows_of(bucket, Kind.VERSION) + key[VERSION_HEAD_BYTES:], moved)
@@ -130,7 +141,7 @@ def _is_whole_upload(rows: Draft, upload: Upload) -> bool:
 
 
 def _part_size(rows: Draft, upload_id: bytes, number: int) -> int | None:
-    """None unless the part is complete."""
+    """Return the size of a part, or None if its rows are incomplete."""
     if rows.get(schema.part_key(DEFAULT_SPACE, upload_id, number, Kind.PART_CHUNKS)) is None:
         return None
     part = find_part(rows, DEFAULT_SPACE, upload_id, number)
@@ -138,7 +149,8 @@ def _part_size(rows: Draft, upload_id: bytes, number: int) -> int | None:
 
 
 def _has_stripes(rows: Draft, part: Part) -> bool:
-    """A stripe needs its own row, and the row of one fragment, which gives the size of all fragments."""
+    """Return whether each erasure-coded chunk of a part has the rows that it needs: its stripe row, and the row of at
+    least one fragment, which has the size of all fragments."""
     scheme = schema.scheme_bytes(part.scheme)
     for ref in part.chunks if isinstance(part.scheme, Coded) else ():
         row = rows.get(schema.stripe_key(DEFAULT_SPACE, scheme, ref.chunk_id))

@@ -1,7 +1,8 @@
-"""Parses the pages of a damaged database without LMDB, which follows any offset that it finds. Blocking.
+"""Parses the pages of a damaged database without using LMDB, which would follow any corrupt offset. All functions
+block.
 
-Only rows have checksums. A page is believed if it has its own number, and if its nodes fill their space exactly.
-Source: `MDB_page`, `MDB_node` and `MDB_meta` in mdb.c of LMDB 1.0, on a 64-bit machine.
+Only rows have checksums. A page is trusted if its header has the correct page number, and if its nodes fill their space
+exactly. Source: `MDB_page`, `MDB_node` and `MDB_meta` in mdb.c of LMDB 1.0, on a 64-bit machine.
 """
 
 import os
@@ -20,18 +21,19 @@ NO_PAGE = (1 << 64) - 1
 _META = struct.Struct("=I20x" + "6xHQQQ8xQ" * 2 + "QQ")
 _PAGE_SIZE = struct.Struct("=48xI")
 _MAGIC = 0xBEEFC0DE
-_POLYNOMIAL = 0x82F63B78  # of CRC32C, reflected
+_POLYNOMIAL = 0x82F63B78  # the reflected CRC32C polynomial
 _SECTOR = bytes(512)
 
 _VALUE_BYTES_MAX = 64 * MIB
-"""A larger size is damage (far above any row)."""
+"""The largest plausible size of a value. It is far above any real row, so a larger size indicates damage."""
 
 _CORRECTED_BYTES_MAX = 64 * KIB
-"""The longer a row is, the likelier other damage looks like one flipped bit: 1 in 8,000 at this size."""
+"""The maximum size of a row in which a single flipped bit is corrected. The longer a row is, the more likely other
+damage looks like one flipped bit: 1 in 8,000 at this size."""
 
 
 class Meta(NamedTuple):
-    """One of the two headers of the file."""
+    """One of the two meta pages (headers) of an LMDB file."""
 
     root: int
     depth: int
@@ -42,7 +44,8 @@ class Meta(NamedTuple):
 
 
 class Node(NamedTuple):
-    """`data` is the value, or where it lies if it `is_far`. In a branch, `size` is the number of the child."""
+    """One entry in an LMDB page. `data` is the value, or the location of its overflow pages if `is_far` is set. In a
+    branch page, `size` is the page number of the child."""
 
     key: bytes
     size: int
@@ -52,7 +55,8 @@ class Node(NamedTuple):
 
 
 class Page(NamedTuple):
-    """`kind` is 0 unless the page has its own number. The nodes of a page that `is_tiled` fill their space exactly."""
+    """A parsed LMDB page. `kind` is 0 if the header has the wrong page number. `is_tiled` means that the nodes fill
+    their space exactly, without holes or overlaps."""
 
     kind: int
     transaction: int
@@ -61,7 +65,8 @@ class Page(NamedTuple):
 
 
 class Row(NamedTuple):
-    """`stored` ends with its checksum. Of a `wiped` row only the key is left, and of a `bad` row nothing."""
+    """A row that was read from a damaged database. `stored` is the value followed by its checksum. In the state `wiped`
+    only the key is usable, and in the state `bad` nothing is."""
 
     key: bytes
     stored: bytes
@@ -69,14 +74,15 @@ class Row(NamedTuple):
 
 
 class Pages:
-    """A database whose bytes `read` returns by offset and size. Without `page_bytes`, its first header is believed."""
+    """Parses the pages of an LMDB database whose bytes `read(offset, size)` returns. Without `page_bytes`, the page
+    size is taken from the first header."""
 
     def __init__(self, read: Callable[[int, int], bytes], page_bytes: int = 0) -> None:
         self._read = read
         self._page_bytes: int = page_bytes or _PAGE_SIZE.unpack(read(0, _PAGE_SIZE.size))[0]
 
     def metas(self) -> Iterator[Meta]:
-        """The headers that name a tree."""
+        """Yield the valid meta pages that point to a tree."""
         for number in (0, 1):
             magic, *fields, last, transaction = _META.unpack(self._body(number, _META.size))
             (_, *free_sizes, free_root), (depth, *sizes, root) = fields[:5], fields[5:]
@@ -101,7 +107,8 @@ class Pages:
         return Page(kind, transaction, nodes, edges[::2] == edges[1::2])
 
     def value(self, node: Node, transaction: int) -> bytes:
-        """The value in a leaf of this transaction; no bytes if its pages are gone, or were used again."""
+        """Return the value of a leaf node as of `transaction`. Returns empty bytes if its overflow pages are lost or
+        have been reused."""
         if not node.is_far:
             return node.data
         if len(node.data) != FAR_VALUE.size or node.size > _VALUE_BYTES_MAX:
@@ -124,7 +131,7 @@ class Pages:
 
 
 class PageFile(Pages):
-    """An open file. What cannot be read counts as zeros."""
+    """The pages of an open database file. Regions that cannot be read are returned as zeros."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -142,7 +149,8 @@ class PageFile(Pages):
 
 
 def _corrected(data: bytes) -> bytes:
-    """The bytes without the one flipped bit that explains their wrong checksum; no bytes if there is no such bit."""
+    """Return `data` with the single flipped bit corrected that explains its wrong checksum. Returns empty bytes if no
+    single bit does."""
     error, effect = crc32c(data) ^ RESIDUE, 1
     for bit in reversed(range(8 * len(data) if len(data) <= _CORRECTED_BYTES_MAX else 0)):
         effect = effect >> 1 ^ _POLYNOMIAL * (effect & 1)

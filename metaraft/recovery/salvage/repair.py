@@ -1,4 +1,4 @@
-"""Turns rows with gaps into a consistent database, by `metaraft.recovery.salvage.rules`. Blocking."""
+"""Turns rows with gaps into a consistent database, following `metaraft.recovery.salvage.rules`. All functions block."""
 
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.model import DEFAULT_SPACE
@@ -19,11 +19,12 @@ from metaraft.state.counters import Counters
 _SPACE_KEY = space_key(DEFAULT_SPACE)
 
 _BUCKET_IDS_SKIPPED = 1 << 20
-"""If the next id is lost, this many ids may belong to deleted buckets."""
+"""The number of bucket ids to skip if the id counter is lost, because deleted buckets may have used them."""
 
 
 def provide_state(rows: Draft, around: Surroundings) -> None:
-    """Write the rows that every command needs, if they are lost. They stay doubtful."""
+    """Recreate the state, space and disk rows that every command needs, if they are lost. They remain marked as
+    doubtful."""
     if STATE_KEY in rows.gaps or _SPACE_KEY in rows.gaps:
         state, (revision, date_ms) = state_of(rows), _latest(rows)
         if STATE_KEY in rows.gaps:
@@ -32,7 +33,7 @@ def provide_state(rows: Draft, around: Surroundings) -> None:
             state.clock = state.clock or (Clock(date_ms, date_ms) if date_ms else None)
             state.next_bucket_id = max(state.next_bucket_id, max(rows.bucket_ids(), default=0) + 1)
             rows.store(STATE_KEY, state)
-            rows.clear(Kind.RESULTS, Kind.ACCESS_CHANGES)  # they are numbered by the state
+            rows.clear(Kind.RESULTS, Kind.ACCESS_CHANGES)  # their keys depend on counters in the lost state row
             rows.gaps.add(below(prefix(Kind.RESULTS)))
         rows.store(_SPACE_KEY, Space(revision))
         skip_revisions(rows)
@@ -40,17 +41,18 @@ def provide_state(rows: Draft, around: Surroundings) -> None:
         for disk in around.disks:
             if (key := disk_key(disk.disk_id)) in rows.gaps and rows.get(key) is None:
                 rows.store(key, disk)
-        skip_revisions(rows)  # commands read the disks from a cache
+        skip_revisions(rows)  # replay cannot detect reads of lost disks, which come from a cache
 
 
 def repair(rows: Draft, around: Surroundings, report: Report) -> None:
-    """`provide_state` must have been called."""
+    """Turn salvaged rows with gaps into a consistent database, and report what was lost or blocked. `provide_state`
+    must have been called first."""
     for kind in kinds_with(Loss.DROPPED) | kinds_with(Loss.INDEXED) - {Kind.NAME, Kind.USER_ID}:
         for keys in rows.gaps.within(below(prefix(kind))):
             for key, _ in rows.scan(*keys):
                 rows.delete(key)
     rows.clear(Kind.RESULTS, Kind.REPAIR, Kind.SLICE_SCAN, Kind.NULL, Kind.LABEL, Kind.ENDED, Kind.KEPT)
-    skip_revisions(rows)  # the old cluster may have gone on
+    skip_revisions(rows)  # the old cluster may have used higher revisions
     counters = Counters(rows)
     state = counters.state
     counters.spaces[DEFAULT_SPACE].revision = _latest(rows)[0]
@@ -67,15 +69,15 @@ def repair(rows: Draft, around: Surroundings, report: Report) -> None:
         buckets[number] = repair_snapshots(rows, counters, bucket, report)
         rows.store(rows_of(bucket), buckets[number])
     index_given_ids(rows)
-    if STATE_KEY in rows.gaps:  # the latest date may come from a wrong clock
+    if STATE_KEY in rows.gaps:  # the newest stored timestamp may come from a wrong clock
         state.clock = Clock(state.date_ms, min((one.created_ms for one in buckets.values()), default=0))
-        report(Closed("clock", "of retention and expiry", "the time that has certainly passed is lost"))
+        report(Closed("clock", "for retention and expiry", "the cluster's record of elapsed time is lost"))
     state.buckets, state.users = len(buckets | aside), sum(1 for _ in rows.each(Kind.USER))
     count_anew(rows, counters, buckets | aside, around)
 
 
 def _latest(rows: Draft) -> tuple[int, int]:
-    """The highest revision and the latest date that are known."""
+    """Return the highest revision and the latest timestamp that appear in the rows."""
     revision, date_ms = decode_space(row).revision if (row := rows.get(_SPACE_KEY)) else 0, 0
     for _, value in rows.each(Kind.VERSION, Kind.PAST):
         version = decode_version(value)

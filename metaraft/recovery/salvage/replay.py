@@ -1,11 +1,12 @@
-"""Applies the log to rows with gaps. Blocking.
+"""Applies the log to rows with gaps. All functions block.
 
-* A command that reads no gap has the effect that it had in the cluster.
-* Any other command runs as well as it can, and all that it may have changed becomes a gap.
-* Such a command may have taken another number of revisions. So the revisions jump, and no version id of the old cluster
-  ever names another version. From then on a refusal or a named version may differ too, which also makes a gap.
-* A doubtful row may come from a page that is newer than the command. So a doubtful result does not show that the
-  command is a repetition, and a doubtful time does not show that the command came too late.
+* A command that reads no gap has the same effect as it had in the cluster.
+* Any other command is applied on a best-effort basis, and all rows that it may have changed become a gap.
+* Such a command may have used a different number of revisions. So the revisions jump ahead, and no version id of the
+  old cluster ever refers to another version. From then on a refusal, or a version that a command selects by id, may
+  differ too, which also creates a gap.
+* A doubtful row may come from a page that is newer than the command. So a doubtful result does not prove that the
+  command is a retry, and a doubtful time does not prove that the command came too late.
 """
 
 from collections.abc import Container, Iterable, Iterator
@@ -30,7 +31,7 @@ from metaraft.rows.schema import STATE_KEY, Kind, Space, prefix, space_key, vers
 from metaraft.state.machine import Machine
 
 REVISIONS_SKIPPED = 1 << 36
-"""More than any log has, and less than a restore skips."""
+"""The number of revisions that a salvage skips. It is more than any log contains, and less than a restore skips."""
 
 _COUNTED = kinds_with(Loss.COUNTED)
 _SUMS = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.SAVING, Kind.KEPT)
@@ -40,11 +41,15 @@ _CERTAIN_REFUSALS = frozenset(
     {"BucketAlreadyExists", "BucketNotEmpty", "EntityAlreadyExists", "NoSuchEntity", "NoSuchKey", "ObjectLocked"}
     | {"DeleteConflict", "PreconditionFailed"}
 )
-"""These depend neither on revisions nor on bookkeeping."""
+"""The refusal codes that a replay can trust, because they depend neither on revisions nor on bookkeeping rows."""
 
 
 def replay(rows: Draft, entries: Iterable[Entry], repeated: Container[bytes]) -> None:
-    """`repeated` has the idempotency keys of earlier commands whose results may be lost. Raises UnknownMeaning."""
+    """Apply log entries to salvaged rows, and extend the gaps wherever the outcome is uncertain.
+
+    `repeated` has the idempotency keys of earlier commands whose results may be lost. Raises UnknownMeaning if a later
+    release wrote an entry.
+    """
     for keys in rows.gaps.within(below(prefix(Kind.RESULTS))):
         for key, _ in rows.scan(*keys):
             rows.delete(key)
@@ -57,7 +62,8 @@ def replay(rows: Draft, entries: Iterable[Entry], repeated: Container[bytes]) ->
 
 
 def skip_revisions(rows: Draft) -> None:
-    """Go on with revisions that the cluster has never given."""
+    """Advance the revision counter to numbers that the original cluster never used. Does nothing if that has already
+    been done."""
     if rows.exact_until is None:
         space = decode_space(rows.get(space_key(DEFAULT_SPACE)) or b"")
         rows.exact_until = space.revision
@@ -65,7 +71,8 @@ def skip_revisions(rows: Draft) -> None:
 
 
 class _WatchedRows:
-    """Notes the kinds whose gaps a command reads, and the `former` values of the rows that it writes."""
+    """Wraps the rows during a replay. It records the row kinds in whose gaps a command reads (`unknown`), and the
+    previous values of the rows that it writes (`former`)."""
 
     def __init__(self, rows: Draft) -> None:
         self._rows = rows
@@ -75,7 +82,7 @@ class _WatchedRows:
     def get(self, key: bytes) -> bytes | None:
         if key in self._rows.gaps:
             if key[0] in _SUMS:
-                return _LARGE_SUM  # anything can be subtracted, and it is counted again later
+                return _LARGE_SUM  # large enough for any subtraction; recomputed later
             self.unknown.add(key[0])
         return self._rows.get(key)
 
@@ -116,17 +123,21 @@ class _CarefulMachine(Machine):
         try:
             result, keep = super()._execute(envelope)
             self._counters.flush()
-        except (AssertionError, LookupError):  # it needs a lost row
+        except (AssertionError, LookupError):  # the command needs a lost row
             self._watched.undo()
             skip_revisions(self._draft)
-            result, keep = Failed("unavailable", "RowRot", "a row is lost"), False
+            result, keep = Failed("unavailable", "RowRot", "the command needs a metadata row that is lost"), False
         if envelope.key in self._repeated or not self._settle_put(envelope, result):
             self._settle(envelope, result)
-        self._counters.load()  # its cache would hide the reads of the next command
+        self._counters.load()  # reload, because cached counters would hide the next command's reads
         return result, keep
 
     def _settle_put(self, envelope: Envelope, result: Result) -> bool:
-        """A plain write makes the newest version, whatever the key had before. Returns whether it was one."""
+        """Update the gaps after a `PutObject` whose outcome is certain, and return True. Returns False for any other
+        command.
+
+        An unconditional write creates the newest version regardless of what the key had before, so it can shrink a gap.
+        """
         command, rows, unknown = envelope.command, self._draft, self._watched.unknown - _COUNTED
         if not isinstance(command, PutObject) or not isinstance(result, ObjectDone) or unknown - {Kind.VERSION}:
             return False

@@ -1,5 +1,5 @@
-"""Makes the salvaged rows of a bucket's snapshots and history consistent. No point shows an older version in place of
-a lost one."""
+"""Makes the salvaged rows of a bucket's snapshots and history consistent. No snapshot or past time shows an older
+version instead of a lost version."""
 
 import heapq
 from itertools import groupby
@@ -25,7 +25,8 @@ _KINDS = (Kind.VERSION, Kind.PAST)
 
 
 def repair_snapshots(rows: Draft, counters: Counters, bucket: Bucket, report: Report) -> Bucket:
-    """The rows of the kinds LABEL, ENDED and KEPT must have been cleared. Returns the bucket as it is to be stored."""
+    """Make the snapshots and history of a bucket consistent, and return the updated bucket for the caller to store. The
+    rows of the kinds LABEL, ENDED and KEPT must have been cleared first."""
     snapshots = snapshots_of(rows, bucket)
     revisions = [one.revision for one in snapshots]
     if bucket.versioning != "off" and (snapshots or bucket.history_ms):
@@ -41,13 +42,14 @@ def repair_snapshots(rows: Draft, counters: Counters, bucket: Bucket, report: Re
     elif not timeline.eras or rows.gaps.within(below(ticks)):
         rows.clear(ticks)
         timeline = replace(timeline, eras=(Era(revision, date_ms),), floor=revision, latest_ms=date_ms)
-        report(Lost("the history", bucket.name))
+        report(Lost("the history of past states", bucket.name))
     put_timeline(counters, bucket, with_sweep(timeline, 0, has_rows * (timeline.floor or revision)))
     return replace(bucket, snapshot=max(revisions, default=0))
 
 
 def _hide_outdated(rows: Draft, counters: Counters, bucket: Bucket) -> None:
-    """Where a version may be lost, all points get a delete marker right after the version before it."""
+    """Wherever a version may be lost, insert a delete marker directly after the preceding version, so that no snapshot
+    shows that older version instead."""
     merged = heapq.merge(*(rows.each(rows_of(bucket, kind)) for kind in _KINDS), key=lambda row: row[0][1:])
     for name, group in groupby(merged, lambda row: row[0][1:-REVISION_BYTES]):
         start, versions = name, prefix(Kind.PAST) + name
@@ -66,7 +68,8 @@ def _hide_outdated(rows: Draft, counters: Counters, bucket: Bucket) -> None:
 
 
 def _index(rows: Draft, counters: Counters, bucket: Bucket, snapshots: list[int]) -> bool:
-    """Returns whether the bucket preserves anything."""
+    """Rebuild the index rows and usage counters of a bucket's preserved versions. Returns whether the bucket has any
+    preserved rows."""
     for key, _ in rows.each(rows_of(bucket, Kind.FORMER)):
         rows.put(past.listing_key(bucket, key, int.from_bytes(key[-REVISION_BYTES:])), key)
     for key, value in rows.each(rows_of(bucket, Kind.PAST)):

@@ -1,7 +1,8 @@
-"""Reads the rows of one transaction from a damaged database, and finds the gaps between them. Blocking.
+"""Reads the rows of one transaction from a damaged database, and finds the gaps between them. All functions block.
 
-LMDB never overwrites a page in use, so a file also has outdated pages, whose rows verify too. A page counts only if the
-tree leads to it, or if the list of free pages is whole and lacks it. The latter saves the pages below a lost branch.
+LMDB never overwrites a page in use, so a file also has outdated pages, whose rows have valid checksums too. A page
+counts only if it is reachable from the root, or if the list of free pages is intact and does not contain it. The second
+rule recovers the pages below a lost branch page.
 """
 
 import heapq
@@ -17,7 +18,7 @@ from metaraft.recovery.salvage.pages import NO_PAGE, Meta, Page, PageFile, Row
 from metaraft.rows.schema import APPLIED_KEY
 from metaraft.rows.tree import BRANCH, LEAF
 
-_DEPTH_MAX = 32  # CURSOR_STACK of LMDB
+_DEPTH_MAX = 32  # LMDB's CURSOR_STACK, its maximum tree depth
 _FREE, _REACHED, _CHILD = 1, 2, 3
 _ANY_KEY: Range = (b"", ALL_ROWS[1])
 _END = Row(ALL_ROWS[1], b"", "good")
@@ -25,16 +26,18 @@ _END = Row(ALL_ROWS[1], b"", "good")
 
 @dataclass(frozen=True)
 class Tree:
-    """One state of a file. A file that `is_compact` has no outdated pages."""
+    """The B-tree of one transaction in a database file. `is_compact` means that the file has no outdated pages."""
 
     file: PageFile
     meta: Meta
     is_compact: bool
 
     def rows(self, gaps: Gaps, work: Path) -> Iterator[Row]:
-        """The good and the corrected rows in order. Adds to `gaps` where others may be missing."""
+        """Yield the intact and the corrected rows in key order. Adds to `gaps` the ranges in which rows may be
+        missing."""
         with tempfile.TemporaryFile(dir=work) as scratch:
-            for _ in range(self.file.count // mmap.PAGESIZE + 1):  # a hole would raise SIGBUS on a full drive
+            # Not sparse: writing to a mapped hole raises SIGBUS on a full drive.
+            for _ in range(self.file.count // mmap.PAGESIZE + 1):
                 scratch.write(bytes(mmap.PAGESIZE))
             scratch.flush()
             with mmap.mmap(scratch.fileno(), 0) as marks:
@@ -51,7 +54,8 @@ class Tree:
 
 
 def trees_of(file: PageFile, *, is_compact: bool) -> list[Tree]:
-    """The states that the headers name. For a lost header, the newest page that leads to the first row is the root."""
+    """Return the trees that the file's meta pages point to. If a meta page is lost, the newest page that leads to the
+    first row is used as a root."""
     metas = [*file.metas()]
     if len(metas) < 2 - is_compact:
         found = ((file.page(one).transaction, depth, one) for one in range(file.count) if (depth := _depth(file, one)))
@@ -62,7 +66,8 @@ def trees_of(file: PageFile, *, is_compact: bool) -> list[Tree]:
 
 
 def any_rows(file: PageFile, gaps: Gaps) -> Iterator[tuple[int, Row]]:
-    """The rows in the gaps from all pages, outdated or not, each with the transaction that wrote its page."""
+    """Yield the valid rows within the gaps from all pages, including outdated pages. Each row comes with the
+    transaction that wrote its page."""
     for page in map(file.page, range(2, file.count)):
         for node in () if page.kind == BRANCH else page.nodes:
             if node.key in gaps and (row := file.row(node, page, NO_PAGE)).state == "good":
@@ -70,7 +75,8 @@ def any_rows(file: PageFile, gaps: Gaps) -> Iterator[tuple[int, Row]]:
 
 
 def _depth(file: PageFile, number: int) -> int:
-    """The levels from a page down to the first row of the database; 0 if it does not lead there."""
+    """Return the number of tree levels from a page down to the first row of the database, or 0 if the page does not
+    lead to that row."""
     transaction = NO_PAGE
     for depth in range(1, _DEPTH_MAX):
         page = file.page(number)
@@ -83,7 +89,8 @@ def _depth(file: PageFile, number: int) -> int:
 
 
 class _Walk:
-    """`marks` has a byte for each page. None among rows stands for any number of lost rows."""
+    """A traversal of one damaged B-tree. `marks` has one status byte for each page. In a sequence of rows, None
+    represents any number of lost rows."""
 
     def __init__(self, tree: Tree, marks: mmap.mmap) -> None:
         self._file, self._meta, self._marks = tree.file, tree.meta, marks
@@ -94,8 +101,8 @@ class _Walk:
         )
 
     def runs(self) -> list[Iterator[tuple[Row, bool]]]:
-        """The rows of the tree and of each part that has lost its parent, and whether each row directly follows the
-        one before it."""
+        """Return one sorted iterator of rows for the tree, and one for each subtree that has lost its parent. Each row
+        comes with a flag that is True if no row is missing directly before it."""
         for _ in self._below(self._meta.root, _ANY_KEY, 1):
             pass
         is_root = not self._has_other_depth
@@ -118,7 +125,8 @@ class _Walk:
 
     def _below(self, number: int, keys: Range, depth: int) -> Iterator[Row | None]:
         page = self._page(number) if depth < _DEPTH_MAX and keys[0] < keys[1] else None
-        if page is not None and self._marks[number] == _FREE:  # either the pointer or the list is damaged
+        # Either the page pointer or the list of free pages is damaged.
+        if page is not None and self._marks[number] == _FREE:
             page, self._knows_free = None, False
         if page is not None and page.kind == BRANCH:
             self._marks[number] = _REACHED
@@ -134,7 +142,8 @@ class _Walk:
             yield None
 
     def _leaf(self, page: Page, keys: Range) -> list[Row | None]:
-        """Empty if the leaf does not belong at these keys."""
+        """Return the rows of a leaf page, with None where rows may be lost. Returns an empty list if the leaf has keys
+        outside the range `keys`."""
         found = (self._file.row(one, page, self._meta.transaction) if one.is_in_use else None for one in page.nodes)
         rows = [None if row is None or row.state == "bad" else row for row in found]
         named = [*filter(None, rows)]
@@ -154,7 +163,8 @@ class _Walk:
         return [number for number in numbers if not self._marks[number] and self._page(number)]
 
     def _mark_free(self, number: int, depth: int) -> bool:
-        """Mark the free pages that a part of their list names. Returns whether that part is whole."""
+        """Mark the pages that the subtree `number` of the free page list contains. Returns whether that subtree is
+        intact."""
         if (page := self._page(number)) is None or not page.is_tiled or self._marks[number] or depth == _DEPTH_MAX:
             return number == NO_PAGE
         self._marks[number] = _REACHED

@@ -154,7 +154,7 @@ def check(truth, rows, findings):
     _check_rights(truth, rows)
     for key, row in each(truth, Kind.BUCKET):
         if (new := rows.get(key)) is None:
-            assert any(one[0] == "whole buckets" for one in findings)
+            assert any(one[0] == "entire buckets" for one in findings)
         else:
             _check_bucket(truth, rows, decode_bucket(row), decode_bucket(new), findings)
     for key, row in each(rows, Kind.BUCKET):
