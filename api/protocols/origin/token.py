@@ -36,7 +36,7 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
         return _PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
 
     def __repr__(self) -> str:
-        return f"Token(name={self.name!r}, origins={self.origins!r})"
+        return f"EdgeToken(name={self.name!r}, origins={self.origins!r})"
 
 
 def parse_token(text: str) -> Token:

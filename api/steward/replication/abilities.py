@@ -127,7 +127,7 @@ async def check_key(remote: Remote, key: str) -> None:
     for oddity, (pattern, _) in () if remote.is_trilith else ODD_KEYS.items():
         if pattern.search(key) and (lack := await remembered(lack_of_key, remote, key, oddity)):
             advice = "rename the object, and delete the versions of this key"
-            raise Refused("TargetLacks", f"the target cannot store an object key with {oddity} ({lack}); {advice}")
+            raise Refused("TargetLacks", f"the target does not keep a key with {oddity} ({lack}); {advice}")
 
 
 async def lack_of_key(remote: Remote, key: str, oddity: str) -> str:

@@ -1,7 +1,8 @@
-"""MinIO's metrics of versions 1 to 3, as far as they have a meaning here. Pure.
+"""Renders MinIO's metrics (versions 1 to 3), as far as they apply to Trilith. Does no I/O.
 
-A host is a node, a disk is a drive, and the cluster is one erasure set. A value that is not known has no series. The
-text is written here, because prometheus_client would rename MinIO's counters.
+In MinIO's terms, a Trilith host is a node, a disk is a drive, and the cluster is one erasure set. Unknown values have
+no series. This module writes the text format itself, because prometheus_client would rename MinIO's counters.
+
 Sources: MinIO's documentation, 'Metrics version 2' and 'Metrics and alerts'; the responses of MinIO 2025-01.
 """
 
@@ -20,7 +21,10 @@ from metaraft.protocol.model import Usage
 from metaraft.protocol.queries.buckets import UsageFound
 
 type _Sample = tuple[str, str, float | None, Mapping[str, str]]
-"""The name in version 2, the end of the name in version 3, the value and the labels. A version may lack the name."""
+"""One metric sample: its name in version 2, the suffix of its name in version 3, its value and its labels.
+
+A name is empty if that version has no such metric.
+"""
 
 type _Samples = Callable[[Reading], Iterator[_Sample]]
 
@@ -43,14 +47,16 @@ _WITHOUT_SERIES = re.compile(
     r"/(audit|bucket|debug|ilm|logger|notification|replication|scanner|cluster/(config|iam)|system/(cpu|memory|network))"
     r"(/.*)?"
 )
-"""Additional paths of version 3. They are served, so that their jobs stay up."""
+"""Metric paths of version 3 that have no series in Trilith. They return an empty response, so that scrape jobs stay
+up."""
 
 _COUNTERS = re.compile(r"s3_(traffic|requests_(?!inflight|waiting))|node_process_cpu")
 
 
 @dataclass(slots=True)
 class Reading:
-    """What the metrics are made of. The usage is None while it is not known."""
+    """The cluster data from which the metrics are rendered. `total` and `buckets` are None while the usage is
+    unknown."""
 
     status: StatusFacts
     processes: Mapping[str, ProcessMetrics | None]
@@ -61,12 +67,12 @@ class Reading:
 
 
 def shows_buckets(path: str) -> bool:
-    """Whether a path has series of single buckets. Raises Refused (NoSuchKey) for an unknown path."""
+    """Return whether a metrics path has per-bucket series. Raises Refused (NoSuchKey) for an unknown path."""
     return path != _V1 and _buckets in _groups_at(path)
 
 
 def render(path: str, reading: Reading) -> str:
-    """The metrics of a path in Prometheus' text format. Raises Refused (NoSuchKey)."""
+    """Return the metrics for a path in the Prometheus text format. Raises Refused (NoSuchKey) for an unknown path."""
     families: dict[str, list[str]] = {}
     own, is_v3 = reading.status.own_host, path.startswith(_V3)
     server = {"server": (own and own.name) or "localhost"}
@@ -105,7 +111,10 @@ def _is_online(disk: ChunkdFacts) -> bool:
 
 
 def _scheme(status: StatusFacts) -> tuple[int, int, int | None]:
-    """The data and parity disks of an object, and the bytes that still fit: by the commonest coding, or the copies."""
+    """Return an object's number of data disks and parity disks, and the usable free bytes.
+
+    The values are for the most common erasure coding, or for replicas if no bucket uses erasure coding.
+    """
     coding = max((one for one in status.codings if one.buckets), key=lambda one: one.buckets, default=None)
     return (coding.k, coding.m, coding.usable_bytes) if coding else (1, status.copies - 1, status.usable_bytes)
 
@@ -121,7 +130,7 @@ def _health(reading: Reading) -> Iterator[_Sample]:
     online = sum(map(_is_online, status.chunkds))
     for state, drives in (("online", online), ("offline", len(status.chunkds) - online)):
         yield f"cluster_drive_{state}_total", f"drives_{state}_count", drives, {}
-        yield f"cluster_disk_{state}_total", "", drives, {}  # the name in older releases, which many rules still have
+        yield f"cluster_disk_{state}_total", "", drives, {}  # name in older MinIO releases, still common in alert rules
     yield "cluster_drive_total", "drives_count", len(status.chunkds), {}
     if (raw := status.capacity) is not None:
         sizes = {"raw_total": raw.bytes_total, "raw_free": raw.bytes_free}
@@ -134,7 +143,7 @@ def _health(reading: Reading) -> Iterator[_Sample]:
 
 
 def _erasure_set(reading: Reading) -> Iterator[_Sample]:
-    """With fewer drives than the read quorum, some objects may be out of reach."""
+    """Yield the health and quorum samples of the erasure set. Below the read quorum, some objects may be unreadable."""
     status, labels = reading.status, {"pool": "0", "set": "0"}
     (data, parity, _), online = _scheme(status), sum(map(_is_online, status.chunkds))
     reads = max(data, len(status.chunkds) - parity)
@@ -185,7 +194,10 @@ def _drives(reading: Reading) -> Iterator[_Sample]:
 
 
 def _process(reading: Reading) -> Iterator[_Sample]:
-    """The sums of this host's processes. The descriptors belong to the process that is closest to its limit."""
+    """Yield the resource samples, summed over this host's processes.
+
+    The file descriptor samples are for the process that is closest to its limit.
+    """
     if found := reading.resources:
         fullest = max(found, key=lambda one: one.open_files / one.open_files_max)
         started_s = min(one.started_s for one in found)
@@ -199,7 +211,8 @@ def _process(reading: Reading) -> Iterator[_Sample]:
 
 
 def _requests(reading: Reading) -> Iterator[_Sample]:
-    """Several API processes have separate series, because a sum would decrease when one of them restarts."""
+    """Yield the S3 request samples. Each API process has its own series, because a sum would drop when one of them
+    restarts."""
     for process in filter(None, reading.processes.values()):
         labels = {"type": "s3"} | ({"process": process.name} if len(reading.processes) > 1 else {})
         requests, port, counts = process.requests, process.ports["object"], Counter[tuple[str, str]]()
@@ -234,4 +247,4 @@ _GROUPS: tuple[tuple[_Samples, str, str], ...] = (
     (_drives, "node resource", "/system/drive"),
     (_process, "cluster", "/system/process"),
 )
-"""The samples, with their paths in version 2 and their path in version 3."""
+"""Each sample generator, with the paths that serve it in version 2 (separated by spaces) and its path in version 3."""

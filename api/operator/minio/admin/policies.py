@@ -1,4 +1,7 @@
-"""`mc admin policy`, on IAM's managed policies. A policy of the account replaces MinIO's built-in one of its name."""
+"""`mc admin policy`, implemented with IAM's managed policies.
+
+A policy in the account overrides the built-in MinIO policy with the same name.
+"""
 
 from functools import partial
 
@@ -21,7 +24,7 @@ _BUILT_IN = {
     DOCUMENTS["diagnostics"][1]: ("admin:Prometheus admin:ServerInfo",),
     DOCUMENTS["readonly"][1]: ("s3:GetBucketLocation s3:GetObject",),
 }
-"""The actions of each statement, for the built-in policies that MinIO writes differently."""
+"""The actions of each statement as MinIO writes them, for the built-in policies whose Trilith document differs."""
 
 
 class Association(msgspec.Struct):
@@ -31,7 +34,7 @@ class Association(msgspec.Struct):
 
 
 def for_clients(document: str) -> str:
-    """A stored policy as MinIO's clients read it."""
+    """Convert a stored policy document to the form that MinIO's clients expect."""
     if document not in _BUILT_IN:
         return as_given(document)
     statements = [
@@ -42,7 +45,7 @@ def for_clients(document: str) -> str:
 
 
 def policy_names(found: EntityFound) -> list[str]:
-    """The managed policies of a user or group."""
+    """Return the sorted names of the managed policies that are attached to a user or group."""
     return sorted(policy.name for policy in found.attached)
 
 
@@ -54,7 +57,7 @@ async def set_attached(admin: AdminRequest, holder: Entity, policy: ManagedPolic
     await handler(holder.kind, admin.iam(f"{verb}{kind}Policy", **given))
 
 
-# ---- documents
+# ---- policy documents
 
 
 async def _put(admin: AdminRequest) -> None:
@@ -81,7 +84,7 @@ async def _put(admin: AdminRequest) -> None:
 
 
 async def _remove(admin: AdminRequest) -> None:
-    """As in MinIO, a missing policy is no error."""
+    """Handle `mc admin policy remove`. As in MinIO, removing a policy that does not exist succeeds."""
     name = admin.text("name")
     await admin.iam("DeletePolicy").authorize(admin.entity("policy", name))
     found = await admin.find("policy", name)
@@ -116,10 +119,13 @@ async def _all(admin: AdminRequest) -> list[ManagedPolicy]:
 
 
 async def _named(admin: AdminRequest, name: str) -> ManagedPolicy:
-    """The policy that a name means. Raises Refused (NoSuchPolicy, or else AccessDenied) if there is none."""
+    """Return the account's policy or the built-in policy with this name.
+
+    If there is none, raises Refused: NoSuchPolicy, or AccessDenied if the caller may not read policies.
+    """
     is_replaced = name in OF_MINIO and await admin.find("policy", name)
     policy = (None if is_replaced else aws_policy(name)) or (await admin.existing("policy", name)).policy
-    assert policy is not None, "a query for a policy returns one"
+    assert policy is not None, "GetEntity for a policy must return a policy"
     return policy
 
 
@@ -139,16 +145,16 @@ def _entity(policy: ManagedPolicy) -> Entity:
 
 
 def _built_in(name: str) -> Refused:
-    return Refused("InvalidArgument", f"the policy {name!r} is built in")
+    return Refused("InvalidArgument", f"the policy {name!r} is built in and cannot be changed or removed")
 
 
-# ---- who has them
+# ---- policy attachments
 
 
 async def _associate(admin: AdminRequest, *, attached: bool) -> object:
     given = admin.json(Association)
     if bool(given.user) == bool(given.group):
-        raise Refused("InvalidArgument", "name either a user or a group")
+        raise Refused("InvalidArgument", "specify either a user or a group, but not both")
     holder = admin.entity("user" if given.user else "group", given.user or given.group)
     found = await admin.existing(holder.kind, holder.name)
     if attached:
@@ -165,7 +171,7 @@ async def _associate(admin: AdminRequest, *, attached: bool) -> object:
 
 
 async def _replace_all(admin: AdminRequest) -> None:
-    """`mc admin policy set` of older clients."""
+    """Handle `mc admin policy set` of older clients, which replaces all policies of a user or group."""
     holder = admin.entity("group" if admin.text("isGroup") == "true" else "user", admin.text("userOrGroup"))
     names = "".join(admin.query.get("policyName", ())).replace(",", " ").split()
     found = await admin.existing(holder.kind, holder.name)
@@ -186,7 +192,8 @@ async def _require_reading(admin: AdminRequest, holder: Entity) -> None:
 
 
 async def _entities(admin: AdminRequest) -> object:
-    """The policies of the named users and groups, and the holders of the named policies; by default of all."""
+    """List the policies of the requested users and groups, and who has the requested policies (by default all
+    policies)."""
     await admin.require_for_all("ListEntitiesForPolicy", "ListGroupsForUser")
     users, groups, names = (sorted({*admin.query.get(kind, ())}) for kind in ("user", "group", "policy"))
     of_users = []

@@ -1,4 +1,4 @@
-"""`mc idp ldap` and `mc idp openid`, which edit the sections `identity_ldap` and `identity_openid` of the config."""
+"""`mc idp ldap` and `mc idp openid`, which edit the configuration sections `identity_ldap` and `identity_openid`."""
 
 from functools import partial
 
@@ -16,18 +16,20 @@ from cluster.oidc import role_name
 from metaraft.protocol.iam.queries import ListAccessKeys
 
 _ADDRESS = {"ldap": "server_addr", "openid": "config_url"}
-"""The key without which a section of each kind describes no provider."""
+"""The key with the server's address for each kind of identity provider. A section without it defines no provider."""
 
 
 async def _providers(kind: str, admin: AdminRequest) -> Sections:
-    """The keys of each provider, by its name. The first provider has the name `_`."""
+    """Return the configuration of each identity provider of this kind, by name. The default provider is named `_`."""
     found = ((name.partition(":"), pairs) for name, pairs in (await sections(admin)).items())
     return {own or "_": pairs for (of, _, own), pairs in found if of == f"identity_{kind}" and _ADDRESS[kind] in pairs}
 
 
 async def _named(kind: str, admin: AdminRequest) -> dict[str, str]:
     if (pairs := (await _providers(kind, admin)).get(name := admin.text("name"))) is None:
-        raise Refused("NoSuchProvider", f"there is no provider {name[:80]!r}; `mc idp {kind} add` adds one")
+        raise Refused(
+            "NoSuchProvider", f"there is no identity provider {name[:80]!r}; add one with `mc idp {kind} add`"
+        )
     return pairs
 
 
@@ -46,14 +48,14 @@ def _role(admin: AdminRequest, pairs: dict[str, str]) -> dict[str, str]:
 
 async def _add(kind: str, admin: AdminRequest) -> None:
     if admin.text("name") in await _providers(kind, admin):
-        raise Refused("ProviderExists", f"this provider already exists; `mc idp {kind} update` changes it")
+        raise Refused("ProviderExists", f"this identity provider already exists; change it with `mc idp {kind} update`")
     if not (pairs := parse_pairs(body_text(admin))).get(_ADDRESS[kind]):
-        raise Refused("BadConfig", f"{_ADDRESS[kind]} is missing")
+        raise Refused("BadConfig", f"the required key {_ADDRESS[kind]} is missing")
     await change(admin, _section(kind, admin), pairs)
 
 
 async def _update(kind: str, admin: AdminRequest) -> None:
-    """A disabled provider stays disabled."""
+    """Change the keys of an identity provider. A disabled provider stays disabled unless the call sets `enable`."""
     kept = {"enable": (await _named(kind, admin)).get("enable", "")}
     await change(admin, _section(kind, admin), kept | parse_pairs(body_text(admin)))
 
@@ -61,7 +63,10 @@ async def _update(kind: str, admin: AdminRequest) -> None:
 async def _remove(kind: str, admin: AdminRequest) -> None:
     await _named(kind, admin)
     if _is_variable(kind, admin, _ADDRESS[kind]):
-        raise Refused("BadConfig", "the server's variables set this provider; remove them and restart the server")
+        raise Refused(
+            "BadConfig",
+            "this identity provider is set by the server's environment variables; remove them and restart the server",
+        )
     await change(admin, _section(kind, admin), None)
 
 
@@ -83,7 +88,7 @@ async def _list(kind: str, admin: AdminRequest) -> object:
 
 
 async def _keys_of_issuers(admin: AdminRequest) -> object:
-    """`mc idp openid accesskey list`: the users with keys, by provider."""
+    """Handle `mc idp openid accesskey list`: return the users who have access keys, grouped by provider."""
     wanted = admin.query.get("users", [])
     if wanted or admin.query.get("all") == ["true"]:
         await admin.require_for_all("ListUsers", "ListAccessKeys")

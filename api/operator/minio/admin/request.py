@@ -1,6 +1,7 @@
-"""A call of MinIO's admin API as handlers get it.
+"""The request that a handler of MinIO's admin API receives.
 
-A call is a sequence of IAM's actions, each with its own decision. A call that fails in the middle can be repeated.
+An admin call runs as a sequence of IAM actions, each of which is authorized separately. A call that fails midway can
+safely be retried.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -31,7 +32,7 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity, ListEntities, 
 
 @dataclass(frozen=True, slots=True)
 class Components:
-    """What handlers use."""
+    """The dependencies of the admin API's handlers."""
 
     iam: Services
     authorizer: Authorizer
@@ -45,7 +46,8 @@ class Components:
 
 @dataclass(slots=True)
 class AdminRequest:
-    """An authenticated call from the account of the root key. `call` belongs to its present action."""
+    """An authenticated admin call from the root key's account. `call` is the context of the IAM action currently
+    running."""
 
     query: Mapping[str, list[str]]
     body: bytes = field(repr=False)
@@ -55,63 +57,71 @@ class AdminRequest:
 
     @property
     def root(self) -> str:
-        """The canonical id of root's account."""
+        """The canonical id of the root account."""
         return self.parts.iam.keyring.root
 
     @property
     def root_key(self) -> str:
-        """The access key of root, which is the name of MinIO's root user."""
+        """The root access key, which MinIO's clients see as the name of the root user."""
         return self.parts.iam.keyring.root_key
 
     @property
     def context(self) -> Context:
-        """The condition keys, for decisions outside IAM."""
+        """The request's condition keys, for authorization checks outside IAM."""
         return Context(str(self.facts["aws:sourceip"]), lambda: self.facts)
 
     def text(self, name: str) -> str:
-        """A parameter that must be there. Raises Refused (InvalidArgument)."""
+        """Return a required query parameter. Raises Refused (InvalidArgument) if it is missing."""
         if name not in self.query:
             raise Refused("InvalidArgument", f"the parameter {name} is missing")
         return self.query[name][0]
 
     def count_as(self, action: str) -> None:
-        """Let an additional action of MinIO allow or deny the call."""
+        """Add another MinIO action by which a policy can allow or deny this call."""
         self.facts = {**self.facts, CALL: (*self.facts[CALL], action)}
 
     def enables(self) -> bool:
-        """The parameter `status`. Raises Refused (InvalidArgument)."""
+        """Return whether the query parameter `status` is `enabled`. Raises Refused (InvalidArgument) if it is
+        invalid."""
         if (status := self.text("status")) not in ("enabled", "disabled"):
             raise Refused("InvalidArgument", f"status is {status[:40]!r}; it must be enabled or disabled")
         return status == "enabled"
 
     def json[T](self, shape: type[T]) -> T:
-        """The body, in which null counts as missing. Raises Refused (InvalidArgument)."""
+        """Decode the JSON body, treating null fields as absent. Raises Refused (InvalidArgument) if it is invalid."""
         try:
             given = decode_json(self.body, dict[str, object])
             return msgspec.convert({name: value for name, value in given.items() if value is not None}, shape)
         except (ValueError, msgspec.ValidationError) as error:
-            raise Refused("InvalidArgument", f"the body is not valid: {error}") from None
+            raise Refused("InvalidArgument", f"the JSON body of the request is not valid: {error}") from None
 
     def entity(self, kind: EntityKind, name: str) -> Entity:
-        """An entity of the account."""
+        """Return a reference to the entity with this name in the root account."""
         return Entity(kind, self.root, name)
 
     def iam(self, action: str, **given: str) -> IamRequest:
-        """Begin the next action, as a request for a handler of IAM. Raises Refused (AccessDenied)."""
+        """Start the next IAM action of this call, and return it as a request for an IAM handler.
+
+        Raises Refused (AccessDenied) if the caller's session credentials may not call IAM.
+        """
         session = self.call.principal.session
         if session is not None and not session.has_own_rights and (session.name or not self.parts.config.s3.like_minio):
-            self.call.notes.refuse(reason := "session credentials of a user cannot call IAM")
+            self.call.notes.refuse(reason := "a user's temporary credentials cannot call IAM")
             raise Refused("AccessDenied", reason)
         self.call = replace(self.call, authority=Authority())
         return IamRequest(action, given, self.call, self.facts, self.parts.iam)
 
     async def require_for_all(self, *actions: str) -> None:
-        """Raises Refused (AccessDenied) unless the caller may do these actions of IAM with all entities."""
+        """Check that the caller may perform these IAM actions on all entities. Raises Refused (AccessDenied)
+        otherwise."""
         for action in actions:
             await self.iam(action).authorize_arn()
 
     async def administer(self, action: str, resource: str = "*") -> None:
-        """Raises Refused (AccessDenied) unless the caller has this action of administrators."""
+        """Check that the caller may perform a cluster administration action. Raises Refused (AccessDenied) otherwise.
+
+        An empty action requires root.
+        """
         self.call.notes.attempt(action, resource)
         await self.parts.authorizer.administrators.require(action, self.call, self.context)
 
@@ -120,16 +130,20 @@ class AdminRequest:
         return await self.call.read(self.parts.iam.meta, query)
 
     async def find(self, kind: EntityKind, name: str) -> EntityFound | None:
-        """The entity with exactly this name, without a decision. IAM ignores the letter case and MinIO does not, so a
-        call for `Ann` must not change `ann`."""
+        """Return the entity with exactly this name, or None, without an authorization check.
+
+        IAM names are case-insensitive but MinIO's are not, so a call for `Ann` must not change `ann`.
+        """
         with suppress_refused("NoSuchEntity"):
             found = await self.read(GetEntity(self.entity(kind, name)))
             return found if found.entity.name == name else None
         return None
 
     async def get(self, kind: EntityKind, name: str, *actions: str) -> EntityFound:
-        """An entity, if the caller may read it and do the `actions` with it. Raises Refused (AccessDenied; NoSuchUser,
-        NoSuchGroup or NoSuchPolicy)."""
+        """Check that the caller may read an entity and perform `actions` on it, and return the entity.
+
+        Raises Refused: AccessDenied, or NoSuchUser, NoSuchGroup or NoSuchPolicy if the entity does not exist.
+        """
         for action in (f"Get{word_for(kind)}", *actions):
             await self.iam(action).authorize(self.entity(kind, name))
         if (found := await self.find(kind, name)) is None:
@@ -137,17 +151,20 @@ class AdminRequest:
         return found
 
     async def existing(self, kind: EntityKind, name: str) -> EntityFound:
-        """An entity that the next action decides about. If it is missing, a caller who may read it gets Refused with
-        NoSuchUser, NoSuchGroup or NoSuchPolicy, and any other caller gets AccessDenied."""
+        """Return an entity that must exist, leaving the authorization to the next action.
+
+        If it is missing, raises Refused: NoSuchUser, NoSuchGroup or NoSuchPolicy if the caller may read it, otherwise
+        AccessDenied.
+        """
         return await self.find(kind, name) or await self.get(kind, name)
 
     async def entities(self, kind: EntityKind) -> list[User | Group | ManagedPolicy]:
-        """All users, groups or policies, without a decision."""
+        """Return all users, groups or policies of the account, without an authorization check."""
         return await self._pages(lambda after: ListEntities(kind, self.root, after=after, limit=ITEMS_MAX))
 
     async def members(self, entity: Entity) -> list[User | Group | ManagedPolicy]:
-        """The users of a group, or the users and groups with a policy, without a decision."""
-        with suppress_refused("NoSuchEntity"):  # a built-in policy is stored when it is first attached
+        """Return the users in a group, or the users and groups that have a policy, without an authorization check."""
+        with suppress_refused("NoSuchEntity"):  # a built-in policy is not stored until it is first attached
             return await self._pages(lambda after: ListMembers(entity, after=after, limit=ITEMS_MAX))
         return []
 
@@ -163,7 +180,10 @@ class AdminRequest:
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """A handler, which returns bytes, a value for JSON or None, and whether request and response are encrypted."""
+    """An admin API route: its handler, and whether the request and response bodies are encrypted.
+
+    The handler returns bytes, a value to encode as JSON, or None.
+    """
 
     handler: Callable[[AdminRequest], Awaitable[object]]
     decrypts: bool = False
@@ -173,4 +193,4 @@ class Route:
 
 
 type Routes = dict[str, Route]
-"""By the method and the end of the path, such as `PUT add-user`."""
+"""Routes keyed by the HTTP method and the end of the path, such as `PUT add-user`."""

@@ -1,7 +1,8 @@
-"""Serves Prometheus at MinIO's paths on the object port.
+"""Serves Prometheus scrapes at MinIO's metrics paths on the object port.
 
-A scrape has the bearer token of `mc admin prometheus generate`: a JWT that names an access key, and is signed with its
-secret. That key needs the right to read the status. With `metrics.public`, a scrape needs no token.
+A scrape carries the bearer token from `mc admin prometheus generate`. This is a JWT that contains an access key and is
+signed with that key's secret. The key needs the permission to read the status. With `metrics.public`, a scrape needs no
+token.
 """
 
 import hmac
@@ -29,17 +30,17 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.queries.buckets import GetUsage, ListBuckets
 
 CACHE_S = 2.0
-"""Scrapes within this time share a reading, so that public scrapes cannot keep the cluster busy."""
+"""How long the cluster data for scrapes is cached, so that public scrapes cannot overload the cluster."""
 
 BUCKETS_MAX = 1000
-"""The buckets that have series of their own (each costs a query)."""
+"""The maximum number of buckets that get their own metric series. Each bucket costs a query."""
 
 _HEADERS = (("content-type", "text/plain; version=0.0.4; charset=utf-8"), ("cache-control", "no-store"))
 _DIGESTS = {"HS256": "sha256", "HS384": "sha384", "HS512": "sha512"}
 
 
 class _Token(msgspec.Struct):
-    """The header and the claims of a token."""
+    """The fields that are read from the header and the claims of a scrape's JWT."""
 
     alg: str = ""
     iss: str = ""
@@ -49,7 +50,7 @@ class _Token(msgspec.Struct):
 
 
 class Scrapes:
-    """Handles the scrapes."""
+    """Handles Prometheus scrapes of MinIO's metrics paths."""
 
     def __init__(self, parts: Components, read_metrics: ReadMetrics) -> None:
         self._parts, self._read_metrics = parts, read_metrics
@@ -58,7 +59,10 @@ class Scrapes:
         self._read_at = -math.inf
 
     async def handle(self, request: Request) -> Response:
-        """The metrics of a path. Raises Refused (AccessDenied, SignatureDoesNotMatch, NoSuchKey), Unavailable."""
+        """Authorize a scrape, and return the metrics for its path.
+
+        Raises Refused (AccessDenied, SignatureDoesNotMatch, NoSuchKey), Unavailable.
+        """
         request.notes.operation = "minio:metrics"
         if not self._parts.config.metrics.public:
             await self._authorize(request)
@@ -67,7 +71,8 @@ class Scrapes:
             if self._reading is None or trio.current_time() >= self._read_at + CACHE_S:
                 self._reading, self._read_at = await self._read(request.deadline), trio.current_time()
             reading = self._reading
-            # Cached counters could be lower than the counters that another process has just returned.
+            # Always reread the process counters: cached values could be lower than those that another process has just
+            # returned.
             reading.processes, name = await self._read_metrics(), reading.status.api.name
             resources = host.processes(self._parts.config, name, reading.processes[name])
             reading.resources = await trio.to_thread.run_sync(list, resources)
@@ -77,13 +82,19 @@ class Scrapes:
         return Response(200, _HEADERS, body, length=len(body))
 
     async def _authorize(self, request: Request) -> None:
-        """joserfc warns of secrets below 14 bytes, which MinIO allows, so the signature is compared here."""
+        """Verify a scrape's bearer token, and check that its key may read the status.
+
+        The signature is verified without joserfc, which warns about secrets shorter than 14 bytes although MinIO allows
+        them.
+        """
         services, token = self._parts.iam, request.headers.get("authorization", "").partition(" ")[2].strip()
         try:
             head, payload, signature = (urlsafe_b64decode(f"{part}==") for part in token.split("."))
             digest, claims = _DIGESTS[decode_json(head, _Token).alg], decode_json(payload, _Token)
         except (ValueError, KeyError):
-            request.notes.refuse(reason := "a scrape needs the token of `mc admin prometheus generate`")
+            request.notes.refuse(
+                reason := "a metrics scrape needs the bearer token from `mc admin prometheus generate`"
+            )
             raise Refused("AccessDenied", reason) from None
         signed = token.rpartition(".")[0].encode()
 

@@ -1,4 +1,4 @@
-"""`mc admin service`. Members and disks read none of MinIO's settings, so a restart concerns the API processes."""
+"""`mc admin service`. Only the API processes are restarted, because members and chunk daemons use no MinIO settings."""
 
 import os
 import signal
@@ -21,11 +21,14 @@ from cluster.process import find_process
 from cluster.work_folder import PID_FILE, RUN_NAME
 
 _SIGNAL_S = 0.3
-"""Time for other processes to act on a signal, before the caller's next request reaches them."""
+"""How long to wait after sending a signal, so that the other processes act on it before the caller's next request."""
 
 
 async def restart_apis(config: Config) -> None:
-    """Restart the API processes of this host at once (`api.runtime.server.kept_ports`). Open requests are completed."""
+    """Restart this host's API processes immediately, keeping their ports open (`api.runtime.server.kept_ports`).
+
+    Requests in progress are completed.
+    """
     for api in config.api:
         if process := find_process(config.path(config.run) / f"{api.name}.pid"):
             process.send_signal(signal.SIGURG)
@@ -36,9 +39,14 @@ async def _service(admin: AdminRequest) -> object:
     action, config = admin.query.get("action", [""])[0], admin.parts.config
     await admin.administer("" if action == "stop" else "trilith:Restart")
     if action not in ("restart", "stop", "unfreeze") or (action == "stop" and is_open_to_hosts(config)):
-        raise Refused("NotImplemented", f"This cluster cannot {action[:20]} at a call; `trilith down` stops a host.")
+        raise Refused(
+            "NotImplemented",
+            f"This cluster cannot {action[:20]} through the admin API; to stop a host, run `trilith down` on it.",
+        )
     if (supervisor := find_process(Path(config.base, RUN_NAME, PID_FILE))) is None:
-        raise Refused("NotImplemented", "This process has no supervisor, so use the program that has started it.")
+        raise Refused(
+            "NotImplemented", "This process has no supervisor; stop or restart it with the tool that started it."
+        )
     is_dry = admin.query.get("dry-run") == ["true"]
     if not is_dry and action != "unfreeze":
         if action == "stop" or _has_changed_files():
@@ -50,18 +58,21 @@ async def _service(admin: AdminRequest) -> object:
 
 
 def _has_changed_files() -> bool:
-    """Whether `trilith server` must start again to read its file of variables. Raises Refused (BadConfig)."""
+    """Return whether a file of variables has changed, so that `trilith server` needs a full restart to read it.
+
+    Raises Refused (BadConfig) if the server could not start with the changed file.
+    """
     changed = [file for file, version in handed_over().files.items() if file_version(Path(file)) != version]
     for file in changed:
         if not os.access(file, os.R_OK):
-            raise Refused("BadConfig", f"the server cannot read {file} again, so restart its service or container")
+            raise Refused("BadConfig", f"the server cannot reread {file}; restart its service or container instead")
     try:
-        if changed:  # a refused start would leave the server stopped
+        if changed:  # validate first: a failed start would leave the server stopped
             given_settings(variables := Variables(os.environ))
             given_targets(variables)
             refuse_unobeyed(variables)
     except OSError as error:
-        raise Refused("BadConfig", f"the server would not start again: {error}") from error
+        raise Refused("BadConfig", f"the server was not restarted, because it would fail to start: {error}") from error
     return bool(changed)
 
 

@@ -20,13 +20,14 @@ from metaraft.protocol.commands.quotas import SetQuota
 from metaraft.protocol.queries.buckets import BucketsFound, GetUsage, ListBuckets
 
 _ERASURE = 2
-"""MinIO's number for the only kind of backend that it has."""
+"""MinIO's numeric id for the erasure backend, which is its only type of backend."""
 
 type _Bytes = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
 
 
 class _Quota(msgspec.Struct):
-    """Older clients send the limit as `quota`, and newer ones as `size`. 0 means no limit."""
+    """A bucket quota in MinIO's format. Older clients send the limit as `quota`, and newer ones as `size`. 0 means no
+    limit."""
 
     quota: _Bytes = 0
     size: _Bytes = 0
@@ -39,7 +40,10 @@ async def _set_quota(admin: AdminRequest) -> None:
     bucket, given = admin.text("bucket"), admin.json(_Quota)
     await admin.administer("trilith:ManageQuotas", f"arn:aws:s3:::{bucket}")
     if given.rate or given.requests:
-        raise Refused("NotImplemented", "A quota limits the size of a bucket; `trilith bucket set` limits its rates.")
+        raise Refused(
+            "NotImplemented",
+            "A quota can only limit the size of a bucket; to limit its rates, use `trilith bucket set`.",
+        )
     await admin.parts.operations.quotas.set(SetQuota("bucket", bucket, given.size or given.quota), admin.call)
 
 
@@ -66,7 +70,7 @@ async def _usage(admin: AdminRequest) -> object:
 
 
 async def _account(admin: AdminRequest) -> object:
-    """The caller's policies, and the buckets that it may use. It needs no right."""
+    """Return the caller's policies and the buckets that the caller can access. This call requires no permission."""
     call, buckets = admin.call, []
     principal = await admin.parts.iam.gate.caller(call)
     listed = await _buckets(admin, DECIDING_SETTINGS)
@@ -99,7 +103,10 @@ async def _storage(admin: AdminRequest) -> object:
 
 
 async def _info(admin: AdminRequest) -> object:
-    """Hosts are MinIO's servers. Scripts wait for this call to succeed, so it fails without a quorum."""
+    """Handle `mc admin info`, in which each host appears as a MinIO server.
+
+    The call fails without a quorum, because scripts use it to wait until the cluster is ready.
+    """
     await admin.administer("trilith:ReadStatus")
     total = await admin.read(GetUsage(""))
     status = await admin.parts.status()

@@ -1,6 +1,6 @@
-"""`mc admin user`. A user of MinIO is an IAM user with an access key of the same name.
+"""`mc admin user`. A MinIO user is an IAM user with an access key of the same name.
 
-A disabled user has that key deactivated, and an inline policy that denies everything to its other keys.
+Disabling a user deactivates that key, and adds an inline policy that denies all actions to the user's other keys.
 """
 
 from typing import Literal
@@ -29,10 +29,10 @@ class _NewUser(msgspec.Struct, rename="camel"):
 
 
 async def _add(admin: AdminRequest) -> None:
-    """Create a user, or replace its secret key and its status."""
+    """Create a user, or replace the secret key and the status of an existing user."""
     name, new = admin.text("accessKey"), admin.json(_NewUser)
     owner, active = admin.entity("user", name), new.status in ("enabled", "on")
-    if not active:  # before the key is deactivated
+    if not active:  # authorize the deny policy before deactivating the key
         await admin.iam("PutUserPolicy").authorize(owner)
     if (key := await _own_key(admin, name)) is not None:
         change = ChangeAccessKey(name, active, sealed_secret=new_secret(admin, key, new.secret_key))

@@ -1,4 +1,5 @@
-"""The variables that protect something in MinIO. A server that does not obey one of them must not run without it."""
+"""Detects MinIO variables for protections that Trilith does not implement. The server must not start while one is
+set."""
 
 import re
 
@@ -7,53 +8,71 @@ from cluster.errors import Refused
 
 _GUARDS = {
     r"KMS_(KES_ENDPOINT|VAULT_ENDPOINT|SERVER)": (
-        "Trilith does not use this key server, and `trilith kms add` uses Vault. Only a running MinIO can read the "
-        "objects under its keys, so copy those by `trilith import s3`"
+        "Trilith does not support this key server; `trilith kms add` supports Vault. "
+        "Only a running MinIO can read the objects under this server's keys, so copy them with `trilith import s3`"
     ),
-    r"(POLICY_PLUGIN|POLICY_OPA|IAM_OPA)_URL": "Trilith decides by its own policies, and calls no other service",
-    r"AUDIT_(KAFKA_ENABLE|LOGGER_HTTP_ENDPOINT).*": "the audit log goes to files, and to MINIO_AUDIT_WEBHOOK_ENDPOINT",
-    r"BROWSER_HSTS_SECONDS": "the console sends no Strict-Transport-Security; let a proxy add that header",
-    r"IDENTITY_OPENID_KEYCLOAK_ADMIN_URL.*": "a user who is removed in Keycloak keeps sessions and access keys here",
-    r"INTERFACE": "Trilith listens by address; give the address of that interface with --address",
+    r"(POLICY_PLUGIN|POLICY_OPA|IAM_OPA)_URL": (
+        "Trilith authorizes requests with its own policies, and calls no external policy service"
+    ),
+    r"AUDIT_(KAFKA_ENABLE|LOGGER_HTTP_ENDPOINT).*": (
+        "Trilith writes the audit log only to files and to MINIO_AUDIT_WEBHOOK_ENDPOINT"
+    ),
+    r"BROWSER_HSTS_SECONDS": "the console does not send Strict-Transport-Security; let a reverse proxy add that header",
+    r"IDENTITY_OPENID_KEYCLOAK_ADMIN_URL.*": (
+        "a user who is removed in Keycloak would keep their sessions and access keys in Trilith"
+    ),
+    r"INTERFACE": "Trilith binds to an address, not an interface; pass the address of that interface with --address",
     r"ROOT(DRIVE|DISK)_THRESHOLD_SIZE": "Trilith does not recognize an unmounted drive by its size",
-    r"WORM": "objects can be overwritten, unless their bucket has object lock",
-    r"ETCD_ENDPOINTS": "Trilith keeps its users itself, so changes in etcd would not reach them",
-    r"DISTRIBUTED_MODE_ENABLED": "each server would have other objects; `trilith autojoin` forms a cluster of hosts",
+    r"WORM": "in Trilith, objects can be overwritten unless their bucket has object lock",
+    r"ETCD_ENDPOINTS": "Trilith stores its users in its own metadata, so changes in etcd would have no effect",
+    r"DISTRIBUTED_MODE_ENABLED": (
+        "each server would store different objects; use `trilith autojoin` to form a cluster of several hosts"
+    ),
 }
-"""Why a variable cannot be obeyed, by the pattern of its name."""
+"""The reason why Trilith cannot honor a variable, keyed by a regex for the variable's name."""
 
 
 def unobeyed(variables: Variables) -> dict[str, str]:
-    """The protecting variables that nobody has read, each with the reason."""
+    """Return the variables that request a protection which Trilith does not provide, each with the reason."""
     found = {}
     for name in variables.unused:
         for pattern, reason in _GUARDS.items():
             if re.fullmatch(PREFIX + pattern, name) and parse_switch(variables.text(name[len(PREFIX) :])) is not False:
                 found[name] = reason
     if variables.switch("API_ROOT_ACCESS") is False:
-        found[f"{PREFIX}API_ROOT_ACCESS"] = "the root key always works; `trilith key rotate-root` ends its password"
+        found[f"{PREFIX}API_ROOT_ACCESS"] = (
+            "the root key cannot be disabled; `trilith key rotate-root` replaces its password"
+        )
     return found
 
 
 def refuse_unobeyed(variables: Variables) -> None:
-    """Raises Refused (BadConfig) if there is such a variable."""
+    """Check that no variable requests a protection that Trilith does not provide. Raises Refused (BadConfig)
+    otherwise."""
     if found := unobeyed(variables):
-        lines = (f"{name} cannot be obeyed: {reason}. Remove it to run without it" for name, reason in found.items())
+        lines = (
+            f"{name} cannot be honored: {reason}. Remove the variable to run without this feature"
+            for name, reason in found.items()
+        )
         raise Refused("BadConfig", "\n".join(lines))
 
 
 def given_parity(variables: Variables) -> int:
-    """How many lost drives objects must survive. Raises Refused (BadConfig)."""
+    """Return the parity in MINIO_STORAGE_CLASS_STANDARD, which is how many lost drives objects must survive.
+
+    Raises Refused (BadConfig) if the value is malformed.
+    """
     if found := re.fullmatch(r"EC:([0-9]{1,2})", text := variables.text("STORAGE_CLASS_STANDARD") or "EC:0"):
         return int(found[1])
-    raise Refused("BadConfig", f"{PREFIX}STORAGE_CLASS_STANDARD is {text!r}; it must be like EC:2")
+    raise Refused("BadConfig", f"{PREFIX}STORAGE_CLASS_STANDARD is {text!r}; it must have the form EC:2")
 
 
 def refuse_less_parity(parity: int, copies: int, coded: str) -> None:
-    """Raises Refused (BadConfig) if new buckets with these settings survive the loss of fewer drives."""
+    """Check that new buckets with these settings survive the loss of `parity` drives. Raises Refused (BadConfig)
+    otherwise."""
     if parity > (survived := int(coded.partition("+")[2]) if "+" in coded else copies - 1):
         raise Refused(
             "BadConfig",
-            f"the storage class EC:{parity} cannot be obeyed: new buckets have the redundancy of EC:{survived}. "
+            f"the storage class EC:{parity} cannot be honored: new buckets have the redundancy of EC:{survived}. "
             f"Lower {PREFIX}STORAGE_CLASS_STANDARD, or run `trilith settings set coded=K+{parity}`",
         )

@@ -1,6 +1,6 @@
-"""The lines of `mc admin config`, such as `notify_webhook:shop endpoint=http://hook`. Pure.
+"""Parses and formats the lines of `mc admin config`, such as `notify_webhook:shop endpoint=http://hook`. Does no I/O.
 
-The key `key` of the section `subsystem:id` means the same as the variable `MINIO_SUBSYSTEM_KEY_id`. The cluster stores
+The key `key` of the section `subsystem:id` is equivalent to the variable `MINIO_SUBSYSTEM_KEY_id`. The cluster stores
 only variables (`api.operator.minio.config.stored`). Source of the keys: `mc admin config export` of MinIO 2025-01.
 """
 
@@ -64,7 +64,7 @@ _KEYS = {
 KEYS = {subsystem: (*keys.split(), "comment") for subsystem, keys in _KEYS.items()}
 
 WITH_IDS = ("notify_", "audit_", "logger_", "lambda_", "identity_openid")
-"""The beginnings of the subsystems that may have several sections."""
+"""The name prefixes of the subsystems that can have several sections, each with its own id."""
 
 _SECRET = re.compile(r".*(password|secret|token)|api_key|license|.*_string")
 _LOGIN = re.compile(r"(?<=://)[^/]*@")
@@ -73,12 +73,14 @@ _IN_A_DN = ("c", "cn", "dc", "l", "o", "ou", "st", "uid")
 
 
 def parse_pairs(text: str) -> dict[str, str]:
-    """The values in `key=value key="a value"`. `mc` joins its arguments without quotes, so a value ends only at the
-    next key. Raises Refused (BadConfig)."""
+    """Parse `key=value key="a value"` into a dictionary. Raises Refused (BadConfig) if the text is malformed.
+
+    `mc` joins its arguments without quoting them, so a value extends up to the next key.
+    """
     text = text.strip()
     starts = [found for found in _PAIR.finditer(text) if found[1] not in _IN_A_DN]
     if not starts or starts[0].start() or not text.isprintable():
-        raise Refused("BadConfig", "the settings must be like KEY=VALUE KEY=VALUE, on one line")
+        raise Refused("BadConfig", "the settings must have the form KEY=VALUE KEY=VALUE, on one line")
     pairs = {}
     for found, end in zip(starts, [*(one.start() for one in starts[1:]), len(text)], strict=True):
         value = text[found.end(1) + 1 : end].strip()
@@ -87,7 +89,7 @@ def parse_pairs(text: str) -> dict[str, str]:
 
 
 def parse_lines(text: str) -> Sections:
-    """The sections in lines, which may be empty or comments. Raises Refused (BadConfig)."""
+    """Parse configuration lines into sections, skipping empty lines and comments. Raises Refused (BadConfig)."""
     found: Sections = {}
     for line in map(str.strip, text.splitlines()):
         if line and not line.startswith("#"):
@@ -97,37 +99,40 @@ def parse_lines(text: str) -> Sections:
 
 
 def line_of(name: str, pairs: Mapping[str, str]) -> str:
-    """The line that `parse_lines` reads as this section."""
+    """Format a section as a line that `parse_lines` can read back."""
     return " ".join([name, *(f'{key}="{value}"' if " " in value else f"{key}={value}" for key, value in pairs.items())])
 
 
 def keys_of(name: str) -> tuple[str, ...]:
-    """The keys that a section may have. Raises Refused (BadConfig)."""
+    """Return the keys that a section may have. Raises Refused (BadConfig) for an unknown subsystem or an invalid id."""
     subsystem, _, own = name.partition(":")
     if subsystem not in KEYS:
-        raise Refused("BadConfig", f"there is no subsystem {subsystem[:80]!r}; there are: {', '.join(KEYS)}")
+        raise Refused("BadConfig", f"there is no subsystem {subsystem[:80]!r}; the subsystems are: {', '.join(KEYS)}")
     if own not in ("", "_") and not (subsystem.startswith(WITH_IDS) and re.fullmatch(r"[\w.-]{1,64}", own, re.ASCII)):
-        raise Refused("BadConfig", f"{subsystem} cannot have the id {own[:80]!r}")
+        raise Refused("BadConfig", f"the subsystem {subsystem} cannot have the id {own[:80]!r}")
     return KEYS[subsystem]
 
 
 def variable_of(name: str, key: str) -> str:
-    """The variable that a key of a section stands for. Raises Refused (BadConfig)."""
+    """Return the name of the variable that is equivalent to a section's key. Raises Refused (BadConfig) for an unknown
+    key."""
     subsystem, _, own = name.partition(":")
     if key not in (keys := keys_of(name)):
-        raise Refused("BadConfig", f"{subsystem} has no key {key[:80]!r}; it has: {', '.join(keys)}")
+        raise Refused("BadConfig", f"{subsystem} has no key {key[:80]!r}; its keys are: {', '.join(keys)}")
     return f"{PREFIX}{subsystem}_{key}".upper() + ("" if own in ("", "_") else f"_{own}")
 
 
 def variables_of(name: str, pairs: Mapping[str, str]) -> dict[str, str]:
-    """The variables that setting these keys gives. As in MinIO, that enables the section. Raises Refused (BadConfig)
-    for an unknown key."""
+    """Convert a section's keys and values to variables. As in MinIO, setting any key also enables the section.
+
+    Raises Refused (BadConfig) for an unknown key.
+    """
     enabled = {"enable": pairs.get("enable") or "on"} if "enable" in keys_of(name) else {}
     return {variable_of(name, key): value for key, value in {**pairs, **enabled}.items()}
 
 
 def sections_of(variables: Mapping[str, str]) -> Sections:
-    """The variables that are keys of sections."""
+    """Convert variables to configuration sections. Variables that correspond to no key are ignored."""
     found: Sections = {}
     for subsystem, keys in KEYS.items():
         longest_first = "|".join(sorted(keys, key=len, reverse=True))

@@ -1,6 +1,6 @@
-"""The settings that MinIO's variables stand for.
+"""Translates MinIO's variables into Trilith settings.
 
-Those for sign-in come from `MINIO_IDENTITY_LDAP_*` and `MINIO_IDENTITY_OPENID_*[_ID]`.
+The sign-in settings come from `MINIO_IDENTITY_LDAP_*` and `MINIO_IDENTITY_OPENID_*[_ID]`.
 """
 
 import re
@@ -14,7 +14,7 @@ from cluster.errors import Refused
 from cluster.text import parse_seconds
 
 PROTECTING = ("audit.webhook", "s3.new_bucket_encryption", "timings.console_session_s")
-"""The settings without which a server must not start, if a variable gives them."""
+"""The security settings that must take effect if a variable sets them. Otherwise the server must not start."""
 
 _HOST = re.compile(r"\A(?:https?://)?(?:\*\.)?([^:/]*[^:/.]).*")
 
@@ -22,13 +22,13 @@ _LDAP, _OPENID = "IDENTITY_LDAP_", "IDENTITY_OPENID_"
 
 
 def given_settings(variables: Variables) -> dict[str, Any]:
-    """The values of the settings that variables stand for, by their keys."""
+    """Translate MinIO's variables, and return the resulting setting values by setting name."""
     return {key: value for subject in _SUBJECTS for key, value in subject(variables).items() if value}
 
 
 def _s3(variables: Variables) -> dict[str, Any]:
     hosts = (_HOST.sub(r"\1", one.lower()) for one in variables.items("DOMAIN"))
-    domains = [host for host in hosts if DOMAIN.fullmatch(host)]  # no request has any other name
+    domains = [host for host in hosts if DOMAIN.fullmatch(host)]  # other entries could never match a request's host
     return {
         "s3.like_minio": True,
         "s3.region": variables.text("SITE_REGION", "REGION", "REGION_NAME"),
@@ -43,14 +43,17 @@ def _s3(variables: Variables) -> dict[str, Any]:
 
 
 def _audit(variables: Variables) -> dict[str, Any]:
-    """MinIO's audit log has reads too, and its token is the whole value of the header."""
+    """Translate MinIO's audit webhook variables into the `audit` settings.
+
+    As in MinIO, reads are logged too, and the token is the entire value of the Authorization header.
+    """
     name = "AUDIT_WEBHOOK"
     endings = [one for one in variables.endings(f"{name}_ENABLE") if variables.switch(f"{name}_ENABLE{one}")]
     if not endings or not (url := variables.text(*(f"{name}_ENDPOINT{one}" for one in endings))):
         return {}
     if len(endings) > 1 or variables.text(f"{name}_CLIENT_CERT{endings[0]}", f"{name}_PROXY{endings[0]}"):
-        reason = "the audit log goes to one webhook, which has no client certificate and no proxy of its own"
-        raise Refused("BadConfig", f"MINIO_{name}_ENABLE{endings[-1]} cannot be obeyed: {reason}")
+        reason = "Trilith supports only one audit webhook, without a client certificate or its own proxy"
+        raise Refused("BadConfig", f"MINIO_{name}_ENABLE{endings[-1]} cannot be honored: {reason}")
     if token := variables.text(f"{name}_AUTH_TOKEN{endings[0]}"):
         url = re.sub(r"://([^/]*@)?", f"://{AUDIT_TOKEN_USER}:{quote(token, safe='')}@", url, count=1)
     return {"audit.enabled": True, "audit.webhook": url, "audit.reads": True}
@@ -60,7 +63,9 @@ def _console(variables: Variables) -> dict[str, Any]:
     text = variables.text("BROWSER_SESSION_DURATION")
     spans = [parse_seconds(span) or 0 for span in re.split(r"(?<=[a-z])(?=[0-9])", text)]
     if text and not any(spans):
-        raise Refused("BadConfig", f"MINIO_BROWSER_SESSION_DURATION is {text!r}; it must be like 12h or 1h30m")
+        raise Refused(
+            "BadConfig", f"MINIO_BROWSER_SESSION_DURATION is {text!r}; it must be a duration such as 12h or 1h30m"
+        )
     return {"timings.console_session_s": sum(spans)}
 
 
@@ -69,7 +74,7 @@ def _metrics(variables: Variables) -> dict[str, Any]:
 
 
 def ldap_settings(variables: Variables) -> dict[str, Any]:
-    """The section `[ldap]`."""
+    """Translate MinIO's LDAP variables into the settings of the section `[ldap]`."""
     if variables.switch(f"{_LDAP}ENABLE") is False or not (host := variables.text(f"{_LDAP}SERVER_ADDR")):
         return {}
     starts_tls = variables.switch(f"{_LDAP}SERVER_STARTTLS")
@@ -79,7 +84,7 @@ def ldap_settings(variables: Variables) -> dict[str, Any]:
     return {
         "ldap.urls": [f"{'ldap' if starts_tls or is_plain or host.endswith(':389') else 'ldaps'}://{host}"],
         "ldap.tls": "off" if is_plain else is_unverified and "unverified",
-        "ldap.bind_dn": password and variables.text(f"{_LDAP}LOOKUP_BIND_DN"),  # or else the bind is anonymous
+        "ldap.bind_dn": password and variables.text(f"{_LDAP}LOOKUP_BIND_DN"),  # no password: anonymous bind
         "ldap.bind_password": password,
         "ldap.user_bases": variables.items(f"{_LDAP}USER_DN_SEARCH_BASE_DN", ";"),
         "ldap.user_filter": variables.text(f"{_LDAP}USER_DN_SEARCH_FILTER"),
@@ -89,7 +94,7 @@ def ldap_settings(variables: Variables) -> dict[str, Any]:
 
 
 def openid_settings(variables: Variables) -> dict[str, Any]:
-    """The sections `[[oidc]]`."""
+    """Translate MinIO's OpenID variables into the `[[oidc]]` sections."""
     issuers = (_issuer(variables, ending) for ending in variables.endings(f"{_OPENID}CONFIG_URL"))
     return {"oidc": [*filter(None, issuers)]}
 
@@ -101,7 +106,7 @@ def _issuer(variables: Variables, ending: str) -> dict[str, Any]:
     if variables.switch(name("ENABLE")) is False or not (url := variables.text(name("CONFIG_URL"))):
         return {}
     if not (client := variables.secret(name("CLIENT_ID"))):
-        raise Refused("BadConfig", f"MINIO_{name('CLIENT_ID')} is missing")
+        raise Refused("BadConfig", f"the required variable MINIO_{name('CLIENT_ID')} is missing")
     policies = variables.items(name("ROLE_POLICY"))
     claim = variables.text(name("CLAIM_PREFIX")) + (variables.text(name("CLAIM_NAME")) or "policy")
     if policies and claim != "policy":
@@ -130,4 +135,7 @@ _SUBJECTS: tuple[Callable[[Variables], dict[str, Any]], ...] = (
     ldap_settings,
     openid_settings,
 )
-"""Each returns values in the types of JSON. An empty or false value leaves its setting at the default."""
+"""The translation function for each group of settings.
+
+Each returns JSON-compatible values. An empty or false value leaves its setting at the default.
+"""

@@ -1,4 +1,5 @@
-"""The two sources of MinIO's variables in a running cluster: `mc admin config`, and the start of this host."""
+"""The two sources of MinIO's variables in a running cluster: `mc admin config`, and this host's environment at
+startup."""
 
 import os
 from collections.abc import Mapping
@@ -18,29 +19,33 @@ _START_VARIABLE = "TRILITH_SERVER_START"
 
 
 class Start(msgspec.Struct, frozen=True):
-    """What `trilith server` has read. `files` has the versions of its files of variables and options."""
+    """The variables that `trilith server` read at startup. `files` maps each file of variables or options to its
+    version."""
 
     variables: dict[str, str] = {}
     files: dict[str, tuple[int, int] | None] = {}
 
     def __repr__(self) -> str:
-        return "Start([hidden])"
+        return "StartupVariables([hidden])"
 
 
 def hand_over(variables: Variables) -> None:
-    """Pass the variables of this start, without the keys, to the processes that it starts."""
+    """Pass the startup variables, without the root credentials and the KMS key, to child processes through the
+    environment."""
     keys = dict.fromkeys(("ROOT_USER", "ROOT_PASSWORD", "ACCESS_KEY", "SECRET_KEY", "KMS_SECRET_KEY"), "")
     files = {str(file.absolute()): file_version(file) for file in variables.files}
     os.environ[_START_VARIABLE] = msgspec.json.encode(Start(variables.with_secrets(keys), files)).decode()
 
 
 def handed_over() -> Start:
-    """It is empty on a host that another command has started."""
+    """Return the variables that `trilith server` read at startup. The result is empty if another command started this
+    host."""
     return msgspec.json.decode(os.environ.get(_START_VARIABLE, "{}"), type=Start)
 
 
 def read_stored(config: Config) -> dict[str, str]:
-    """The variables that `mc admin config` has set. Blocking. Raises OSError, Refused (BadConfig)."""
+    """Read the variables that were set with `mc admin config`. Blocks. Raises OSError, and Refused (BadConfig) if
+    damaged."""
     try:
         return decode_json(Path(config.base, MINIO_CONFIG_FILE).read_bytes(), dict[str, str])
     except FileNotFoundError:
@@ -50,5 +55,5 @@ def read_stored(config: Config) -> dict[str, str]:
 
 
 def write_stored(config: Config, variables: Mapping[str, str]) -> None:
-    """Replace these variables in a stopped cluster on one machine. Raises OSError."""
+    """Replace the variables stored by `mc admin config`. Only for a stopped cluster on one machine. Raises OSError."""
     write_file(Path(config.base, MINIO_CONFIG_FILE), msgspec.json.encode(variables), 0o600)

@@ -1,4 +1,4 @@
-"""The targets of notifications that the variables `MINIO_NOTIFY_KIND_FIELD[_ID]` describe."""
+"""Translates the variables `MINIO_NOTIFY_KIND_FIELD[_ID]` into notification targets."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -9,11 +9,11 @@ from cluster.errors import Refused
 from cluster.typed_files import read_text
 
 type Target = dict[str, str]
-"""The fields of a target in the operator API."""
+"""A target's fields, as the operator API accepts them."""
 
 
 class _Fields:
-    """The variables of one target."""
+    """Reads the `MINIO_NOTIFY_*` variables of one target."""
 
     def __init__(self, variables: Variables, kind: str, ending: str) -> None:
         self._variables, self._prefix, self._ending = variables, f"NOTIFY_{kind}_", ending
@@ -25,13 +25,16 @@ class _Fields:
         return bool(self._variables.switch(self._prefix + field + self._ending))
 
     def files(self, *fields: str) -> str:
-        """The joined contents of the files that these fields name."""
+        """Read the files whose paths are in these fields, and return their joined contents."""
         return "\n".join(read_text(Path(name)) for name in map(self.text, fields) if name)
 
 
 def given_targets(variables: Variables) -> dict[str, Target]:
-    """The enabled targets, by the names under which MinIO's ARNs find them: `ID`, or `ID-KIND` if several kinds have
-    that id. Raises Refused (BadConfig) for an invalid value, and OSError for a file that cannot be read."""
+    """Return the enabled targets, keyed by the names that MinIO's ARNs resolve to: `ID`, or `ID-KIND` if kinds share an
+    id.
+
+    Raises Refused (BadConfig) for an invalid value, and OSError for a file that cannot be read.
+    """
     found = [
         (ending.removeprefix("_") or kind.lower(), kind.lower(), read(fields) | {"format": "minio"})
         for kind, read in _KINDS.items()
@@ -65,7 +68,8 @@ def _kafka(fields: _Fields) -> Target:
 
 def _nats(fields: _Fields) -> Target:
     scheme = "natss" if fields.is_on("TLS") or fields.text("CERT_AUTHORITY") or fields.text("CLIENT_CERT") else "nats"
-    # A plain message would be lost unnoticed where the readers use the previous NATS Streaming.
+    # Require acknowledgements for the legacy NATS Streaming too, because its consumers would silently miss a plain
+    # message.
     query = "" if fields.is_on("JETSTREAM") or fields.is_on("STREAMING") else "?jetstream=off"
     return {
         "url": f"{scheme}://{fields.text('ADDRESS')}/{quote(fields.text('SUBJECT'))}{query}",

@@ -1,4 +1,4 @@
-"""Reads MinIO's variables, and remembers which were used, so that the start can name all others."""
+"""Reads MinIO's variables, and tracks which were used, so that the server can report the unused ones at startup."""
 
 import os
 import re
@@ -15,29 +15,34 @@ _ASSIGNMENT = re.compile(r"""(?:export\s+)?([^#=]+?)\s*=\s*(["']?)(.*)\2""")
 _SWITCH = dict.fromkeys(("on", "true", "t", "yes", "1", "enabled"), True)
 _SWITCH |= dict.fromkeys(("off", "false", "f", "no", "0", "disabled"), False)
 _OF_THE_IMAGE = ("access_key", "secret_key", "kms_master_key", "config.env")
-"""MinIO's image names these files, which seldom exist. Tools that recreate a container copy those variables."""
+"""The file names that MinIO's container image sets by default, and that rarely exist.
+
+Tools that recreate a container copy the variables with these names.
+"""
 
 
 class Variables:
-    """The variables that begin with `MINIO_`, by the rest of their names. As in MinIO, white space around a value is
-    dropped, and an empty variable counts as absent.
+    """The variables that begin with `MINIO_`, accessed by their names without that prefix.
 
-    The variables in the file MINIO_CONFIG_ENV_FILE win over the environment, and both win over the `stored` variables
-    of `mc admin config`. All methods raise Refused (BadConfig), and OSError for a file that cannot be read.
+    As in MinIO, white space around a value is dropped, and an empty variable counts as absent. The variables in the
+    file MINIO_CONFIG_ENV_FILE override the environment, and both override the `stored` variables of `mc admin config`.
+
+    The methods raise Refused (BadConfig) for an invalid value, and OSError for a file that cannot be read.
     """
 
     def __init__(self, environment: Mapping[str, str], stored: Mapping[str, str] | None = None) -> None:
         given, assigned = dict(environment), {}
         self.files: list[Path] = []
-        """The files with variables or options, which a restart reads again."""
+        """The files that contain variables or options, which a restart reads again."""
         if file := given.pop(f"{PREFIX}CONFIG_ENV_FILE", "").strip():
             self.files.append(Path(file))
             has_password = any(map(given.get, (f"{PREFIX}ROOT_PASSWORD", f"{PREFIX}SECRET_KEY")))
-            # MinIO skips a missing file. That must not lead to the default root key.
+            # MinIO ignores a missing file. Do the same only if that cannot make the server fall back to the default
+            # root key.
             if not (_is_missing(Path(file)) and (has_password or file in _OF_THE_IMAGE)):
                 assigned = _assignments(Path(file))
         self.others = {name: value for name, value in assigned.items() if not name.startswith(PREFIX)}
-        """The other variables in that file, such as HTTPS_PROXY."""
+        """The variables in MINIO_CONFIG_ENV_FILE that do not begin with `MINIO_`, such as HTTPS_PROXY."""
         self._given = _own(given | assigned)
         self._given.pop("CONFIG_ENV_FILE", None)
         self._values = _own(stored or {}) | self._given
@@ -46,22 +51,25 @@ class Variables:
 
     @property
     def unused(self) -> list[str]:
-        """The whole names of the variables that nobody has read."""
+        """The full names of the variables that have not been read."""
         return sorted(PREFIX + name for name in self._unused)
 
     def with_secrets(self, secrets: Mapping[str, str]) -> dict[str, str]:
-        """All variables by their whole names. The `secrets` replace the variables and files of the same names, and so
-        do the secrets that were read from files."""
+        """Return all variables by their full names, with secrets as plain values.
+
+        The given `secrets`, and the secrets that were read from files, replace both `NAME` and `NAME_FILE`.
+        """
         secrets = {**self._from_files, **secrets}
         kept = {name: value for name, value in self._values.items() if name.removesuffix("_FILE") not in secrets}
         return {PREFIX + name: value for name, value in (kept | dict(secrets)).items() if value}
 
     def endings(self, name: str) -> list[str]:
-        """The endings with which a variable is set: `_ID` for `NAME_ID`, and the empty one for `NAME`."""
+        """Return the suffixes with which a variable is set: `_ID` for `NAME_ID`, and the empty string for `NAME`
+        itself."""
         return sorted(one.removeprefix(name) for one in self._values if f"{one}_".startswith(f"{name}_"))
 
     def text(self, *names: str) -> str:
-        """The value of the first of these variables that is set, or the empty string."""
+        """Return the value of the first of these variables that is set, or the empty string."""
         for name in sorted(names, key=lambda one: one not in self._given):
             if value := self._values.get(name):
                 self._unused.discard(name)
@@ -69,17 +77,20 @@ class Variables:
         return ""
 
     def items(self, name: str, separators: str = ",") -> list[str]:
-        """The elements of a list."""
+        """Return the elements of a variable that contains a list."""
         return [one.strip() for one in re.split(f"[{separators}]", self.text(name)) if one.strip()]
 
     def switch(self, *names: str) -> bool | None:
-        """Whether a variable is `on`; None if it is absent."""
+        """Return whether a boolean variable is on, or None if it is absent."""
         if (text := self.text(*names)) and parse_switch(text) is None:
             raise Refused("BadConfig", f"{PREFIX}{names[0]} is {text!r}; it must be on or off")
         return parse_switch(text)
 
     def secret(self, *names: str) -> str:
-        """As `text`, but the file in `NAME_FILE` wins over `NAME`. A relative path may name a secret of Docker."""
+        """Return the value of a secret variable. The file in `NAME_FILE` takes precedence over `NAME`.
+
+        A relative path may refer to a Docker secret.
+        """
         for name in names:
             if (file := self.text(f"{name}_FILE")) and (value := self._read(name, file)):
                 self._from_files[name] = value
@@ -89,28 +100,32 @@ class Variables:
         return ""
 
     def _read(self, name: str, file: str) -> str:
-        """MinIO skips a missing or empty file. Here that needs the variable itself, so that no default takes over."""
+        """Read the secret in the file that `NAME_FILE` specifies.
+
+        MinIO ignores a missing or empty file. Trilith does so only if `NAME` itself is set, so that a default is never
+        used by accident.
+        """
         path, has_value = _SECRETS / file if (_SECRETS / file).exists() else Path(file), name in self._values
         if _is_missing(path) and (has_value or file in _OF_THE_IMAGE):
             self._unused.add(f"{name}_FILE")
             return ""
         if not (value := read_secret(path)) and not has_value:
-            raise Refused("BadConfig", f"{PREFIX}{name}_FILE names the empty file {file}")
+            raise Refused("BadConfig", f"{PREFIX}{name}_FILE refers to the empty file {file}")
         return value
 
 
 def parse_switch(text: str) -> bool | None:
-    """Whether a text means `on`; None if it means neither `on` nor `off`."""
+    """Parse a boolean value such as `on` or `off`. Returns None if the text is not recognized."""
     return _SWITCH.get(text.lower())
 
 
 def docker_secret(name: str) -> str:
-    """The value of a secret of Docker, or the empty string if there is none. Raises OSError if its file cannot be
+    """Return the value of a Docker secret, or the empty string if there is none. Raises OSError if its file cannot be
     read."""
     if not os.path.exists(file := _SECRETS / name):
         return ""
     if not (value := read_secret(file)):
-        raise Refused("BadConfig", f"the secret {file} is empty")
+        raise Refused("BadConfig", f"the Docker secret {file} is empty")
     return value
 
 
@@ -123,7 +138,8 @@ def _own(variables: Mapping[str, str]) -> dict[str, str]:
 
 
 def _is_missing(file: Path) -> bool:
-    """Raises OSError if that cannot be known, as in a folder of another user."""
+    """Return whether a file does not exist. Raises OSError if that cannot be determined, as in another user's
+    directory."""
     try:
         file.stat()
     except FileNotFoundError:
@@ -135,7 +151,7 @@ def _assignments(file: Path) -> dict[str, str]:
     found = {}
     try:
         text = read_text(file)
-    except UnusableFile:  # an editor on Windows saves comments in its code page
+    except UnusableFile:  # a Windows editor may have saved comments in a legacy code page
         text = read_bytes(file).decode("utf-8-sig", errors="surrogateescape")
     for number, line in enumerate(map(str.strip, text.splitlines()), 1):
         if not line or line.startswith("#"):
@@ -145,5 +161,5 @@ def _assignments(file: Path) -> dict[str, str]:
         if match := _ASSIGNMENT.fullmatch(line):
             found[match[1]] = match[3]
         else:
-            raise Refused("BadConfig", f"line {number} of {file} is not like NAME=VALUE")
+            raise Refused("BadConfig", f"line {number} of {file} does not have the form NAME=VALUE")
     return found

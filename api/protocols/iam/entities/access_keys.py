@@ -114,7 +114,8 @@ async def create_access_key(request: IamRequest) -> str:
 async def add_key(
     request: IamRequest, owner: Entity, key: AccessKey, external: ExternalUser | None = None
 ) -> AccessKey:
-    """Authorize the request and add an access key. Return the key with its expiry, which is no later than the caller's.
+    """Authorize the request and add an access key. Return the key, whose expiry is capped at the expiry of the caller's
+    key.
 
     If `owner` is the stand-in (the placeholder IAM user) of an LDAP or OpenID Connect user other than the caller,
     `external` must be that user. The stand-in is created if it does not exist.

@@ -54,7 +54,7 @@ async def test_a_wrong_discovery_document_is_a_failure_of_the_issuer(change: dic
 
 async def test_the_error_for_a_malformed_token_file_does_not_show_its_content(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("hidden\nvalue")
-    with running_issuer() as issuer, pytest.raises(ValueError, match="does not contain one token") as caught:
+    with running_issuer() as issuer, pytest.raises(ValueError, match="must contain exactly one bearer token") as caught:
         await fetch(issuer.url, token_file=str(tmp_path / "token"))
     assert "hidden" not in str(caught.value)
 

@@ -105,7 +105,7 @@ async def test_the_commands_find_out_what_a_target_lacks_and_leave_nothing_there
         add = ("replication", "add", "data", "far", "--endpoint", near.access.endpoint)
         assert "--allow-loss lock" in (await Trilith(KEYS)(*add, code=CommandExit.REFUSED)).stderr
         await target(near, "set", "far", "--allow-loss", "lock,encryption")
-        assert "warning: the target far lacks tags, odd keys," in (await Trilith(KEYS)(*add)).stderr
+        assert "warning: the target far does not support tags, odd keys," in (await Trilith(KEYS)(*add)).stderr
         assert await store.far.history() == {}
         assert NAME.encode() not in (await store.far.ok("GET", "/data?uploads")).body
         store.quirks = read_only

@@ -19,7 +19,7 @@ SAME_PAGE = b"<Parts><IsTruncated>true</IsTruncated><NextPartNumberMarker>1</Nex
     ("header", "body", "reason"),
     [
         (b"", bytes(RESPONSE_BYTES_MAX + 1), "response has more than"),
-        (b"x-amz-version-id: %b\r\n" % (b"v" * 60_000), b"<Parts/>", "an id of more than"),
+        (b"x-amz-version-id: %b\r\n" % (b"v" * 60_000), b"<Parts/>", "upload id of more than"),
         (b"", SAME_PAGE, "does not end"),
     ],
     ids=["long body", "long id", "endless list"],

@@ -24,7 +24,7 @@ async def test_add_and_test_warn_unless_the_bucket_is_known_to_have_versioning()
         await near.ok("PUT", "/plain")
         for text in await warnings("plain", "plain"):
             assert "does not have versioning enabled" in text
-            assert "deletes its replica for good" in text
+            assert "permanently deletes its replica" in text
         assert "cannot be read" in (await warnings("missing", "missing", CommandExit.UNAVAILABLE))[0]
         near.wire.drops = asks_for_versioning
         assert all("cannot be read" in text for text in await warnings("mute", "data"))

@@ -43,7 +43,7 @@ async def test_each_difference_is_named_and_repaired(foreign, monkeypatch):
             "hidden missing",
             "lost missing",
             "older missing",
-            "replaced differs another object is current" if foreign else "replaced newer",
+            "replaced differs a different object is current at the target" if foreign else "replaced newer",
             "tags differs tags",
             "undeleted not_deleted",
             "a +z extra",

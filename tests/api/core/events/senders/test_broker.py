@@ -22,21 +22,21 @@ def kind_of(url):
 @pytest.mark.parametrize(
     ("url", "reason"),
     [
-        ("kafka://host", "it needs a topic"),
-        ("kafka://host/a/b", "it needs a topic"),
+        ("kafka://host", "it must specify a topic"),
+        ("kafka://host/a/b", "it must specify a topic"),
         ("kafka://host:port/topic", "Port could not be cast"),
         ("kafka://a,,b/topic", "a host is missing"),
-        ("kafka://host/topic?acks=0", "there is no option 'acks'"),
+        ("kafka://host/topic?acks=0", "the option 'acks' is not supported"),
         ("kafka://host/topic?sasl=GSSAPI", "sasl must be one of"),
         ("kafka://host/topic?sasl=plain", "both a user and a password"),
-        ("nats://host/events.>", "without spaces and wildcards"),
-        ("nats://host/a%20b", "without spaces and wildcards"),
+        ("nats://host/events.>", "without spaces or wildcards"),
+        ("nats://host/a%20b", "without spaces or wildcards"),
         ("nats://host/a?jetstream=no", "on or off"),
         ("redis://host?list=a&hash=b", "either a list or a hash"),
         ("redis://host/events?list=a", "must be a number"),
         ("amqp://host/vhost", "either a queue or an exchange"),
         ("amqp://host?queue=a&exchange=b", "either a queue or an exchange"),
-        ("amqp://host?queue=" + "q" * 256, "more than 255 bytes"),
+        ("amqp://host?queue=" + "q" * 256, "longer than 255 bytes"),
     ],
 )
 def test_a_wrong_url_is_refused_with_its_cause(url, reason):

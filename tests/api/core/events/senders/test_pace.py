@@ -92,7 +92,7 @@ async def test_a_rate_limit_is_found_and_used(deliver, autojump_clock, refusal, 
 
 @pytest.mark.parametrize(
     ("refusal", "retries_at", "reason"),
-    [("503 -\r\nretry-after: 90", [90, 180], "asks for a pause"), ("410 -", [60, 180], "`trilith target remove`")],
+    [("503 -\r\nretry-after: 90", [90, 180], "requested a pause"), ("410 -", [60, 180], "`trilith target remove`")],
 )
 async def test_no_key_is_sent_during_a_pause(deliver, autojump_clock, refusal, retries_at, reason):
     async def respond(_):

@@ -68,5 +68,5 @@ def test_a_restart_is_refused_if_the_changed_variables_would_stop_the_start(tmp_
     file.write_text("MINIO_REGION=lab")
     assert service._has_changed_files()
     file.write_text("MINIO_API_ROOT_ACCESS=off")
-    with pytest.raises(Refused, match="cannot be obeyed"):
+    with pytest.raises(Refused, match="cannot be honored"):
         service._has_changed_files()
