@@ -57,10 +57,9 @@ AcquireLease holder epoch
 AddAccessKey key
 AddHolders scheme chunks
 AddUser user key
-Assembled upload_id parts
+AssembledBody upload_id parts
 Checksum value type
 ChunkRef chunk_id offset length stored
-Coded k m
 CompleteUpload bucket key upload_id generation parts etag checksums condition
 Condition if_match if_none_match if_modified_since_ms if_unmodified_since_ms if_made_ms if_size
 CopyObject source_bucket source_key bucket key owner source_condition condition replace source_which source_revision replace_tags checksums
@@ -70,9 +69,9 @@ CreateUpload bucket key nonce content_type headers user_metadata tags checksum o
 DeleteBucket name
 DeleteMarker
 DeleteObject bucket key condition which owner
-Dereference limit epoch
 Disk disk_id node zone weight state
 DropHolder scheme chunk_id disk_id horizon epoch
+ErasureCoded k m
 Inline data
 MarkGarbage horizon limit after epoch
 Part size md5 chunks scheme checksums
@@ -81,6 +80,7 @@ PutObject bucket bucket_id key size etag content_type body chunks headers user_m
 PutPart bucket bucket_id key upload_id number etag part chunks
 RaiseLevel level
 RegisterDisk disk
+ReleaseChunkReferences limit epoch
 RemoveAccessKey access_key
 RemoveUser name
 Replicated n
@@ -90,7 +90,7 @@ SetVersioning bucket versioning
 StoredChunk chunk_id size acks
 Touch padding
 User name canonical_id display_name email created_ms
-Which revision
+VersionSelector revision
 """  # noqa: E501 - a struct a line
 """All structs in commands, with their fields in version 1."""
 
@@ -103,15 +103,15 @@ FIELDS_OF_2 = {
     "CreateBucket": ["region"],
     "DeleteBucket": ["with_uploads"],
     "ReplaceDisk": ["disk_id", "disk", "others"],
-    "CountUnderReplicated": ["revision", "chunks", "lost", "epoch"],
+    "RecordUnderReplicated": ["revision", "chunks", "lost", "epoch"],
     "ChangeDisk": ["disk_id", "weight", "zone", "state"],
     "RemoveDisk": ["disk_id", "others", "restore", "active"],
-    "NoteDown": ["disk_id", "since_ms", "epoch"],
+    "RecordDiskDown": ["disk_id", "since_ms", "epoch"],
     "ReportRepair": ["progress", "epoch"],
     "RepairProgress": [*RepairProgress.__struct_fields__[:13]],
-    "DropSurplus": ["scheme", "replicas", "epoch"],
+    "DropSurplusReplicas": ["scheme", "replicas", "epoch"],
     "SetScheme": ["bucket", "scheme"],
-    "Convert": ["limit", "epoch"],
+    "ConvertChunks": ["limit", "epoch"],
     "SurplusReplica": ["chunk_id", "disk_id", "kept"],
     "Disk": ["address", "down_since_ms", "seat"],
     "PutObject": ["acl"],
@@ -143,7 +143,7 @@ FIELDS_OF_3 = {
     "RemoveClass": ["name"],
     "Disk": ["pool"],
     "Replicated": ["pool"],
-    "Coded": ["pool"],
+    "ErasureCoded": ["pool"],
     "CompleteUpload": ["list_tag", "sealed_checksums"],
     "Part": ["seal"],
     "Inline": ["seal"],
@@ -170,7 +170,7 @@ FIELDS_OF_3 = {
     "ReplayChanges": ["subscription", "after"],
     "SkipChanges": ["subscription", "through"],
     "ReportProgress": ["subscription", "generation", "progress", "past_gap", "epoch"],
-    "Progress": ["cursor", "ahead", "delivered", "failures", "failing", "error", "error_ms"],
+    "SubscriptionProgress": ["cursor", "ahead", "delivered", "failures", "failing", "error", "error_ms"],
     "TrimFeed": ["bucket_id", "retention_ms", "offset_min", "epoch"],
     "StartJob": ["scope", "starter", "new_bucket"],
     "AdvanceJob": [
@@ -187,10 +187,10 @@ FIELDS_OF_3 = {
     ],
     "SetJobState": ["job_id", "state", "error", "epoch"],
     "RenamePrefix": ["scope", "starter", "steps", "owner"],
-    "Scope": ["kind", "bucket", "point", "prefix", "to_bucket", "to_prefix", "keeps_new", "overwrites"],
-    "Point": ["revision", "label", "time_ms"],
-    "Starter": ["name", "identity", "actor"],
-    "Step": ["key", "source", "target"],
+    "JobScope": ["kind", "bucket", "point", "prefix", "to_bucket", "to_prefix", "keeps_new", "overwrites"],
+    "BucketPoint": ["revision", "label", "time_ms"],
+    "JobStarter": ["name", "identity", "actor"],
+    "JobStep": ["key", "source", "target"],
     "Skip": ["key", "code", "message"],
     "AddSnapshot": ["bucket", "label"],
     "RemoveSnapshot": ["bucket", "label"],
@@ -198,7 +198,7 @@ FIELDS_OF_3 = {
     "SetSchedules": ["bucket", "schedules"],
     "Schedule": ["every_ms", "keep"],
     "EraseKey": ["bucket", "key", "revision"],
-    "TendSnapshots": ["bucket", "epoch"],
+    "MaintainSnapshots": ["bucket", "epoch"],
     "SetBucketLock": ["bucket", "lock"],
     "SetRetention": ["bucket", "key", "retention", "which", "bypass"],
     "SetLegalHold": ["bucket", "key", "hold", "which"],
@@ -213,7 +213,7 @@ FIELDS_OF_3 = {
         *("seal", "encryption", "epoch"),
     ],
     "Rewrite": ["bucket", "key", "revision", "attempt", "encryption", "inline", "epoch"],
-    "NoteRewriteError": ["bucket", "key", "revision", "code", "message", "epoch"],
+    "RecordRewriteError": ["bucket", "key", "revision", "code", "message", "epoch"],
     "CreateProfile": ["profile"],
     "JoinAccount": ["name", "account", "canonical_id"],
     "SetProfileRole": ["profile", "role", "member"],
@@ -241,34 +241,34 @@ FIELDS_OF_3 = {
     "SetHostState": ["state"],
     "HostState": ["recipient", "versions", "differing", "problem", "needs_restart", "foreign_keys"],
     "SetReplication": ["bucket", "rules", "replaces"],
-    "Rules": ["document", "targets", "routes"],
-    "Route": [*Route.__struct_fields__[:8]],
+    "ReplicationRuleSet": ["document", "targets", "routes"],
+    "ReplicationRoute": [*Route.__struct_fields__[:8]],
     "AdvanceLink": ["link", "epoch"],
-    "NoteDelivery": ["key", "revision", "turn", "delivery", "error", "epoch"],
+    "RecordDelivery": ["key", "revision", "turn", "delivery", "error", "epoch"],
     "Delivery": ["link", "state", "version_id", "upload_id"],
-    "NoteLinkError": ["link", "error", "epoch"],
-    "RecheckKey": ["link", "key"],
+    "RecordLinkError": ["link", "error", "epoch"],
+    "RequeueKey": ["link", "key"],
     "VersionOrigin": ["source", "revision", "order_ms"],
     "Target": [*Target.__struct_fields__[:13]],
     "ConfirmClock": ["wall_ms"],
     "SetLifecycle": ["bucket", "rules", "replaces", "classes"],
     "RestoreObject": ["bucket", "key", "days", "day_ms", "which"],
-    "Expire": ["bucket", "lifecycle", "expiries", "step", "epoch"],
+    "ApplyExpiries": ["bucket", "lifecycle", "expiries", "step", "epoch"],
     "Expiry": ["action", "key", "due_ms", "revision", "tags", "successor", "newer", "upload_id", "storage_class"],
     "ScanStep": ["began_ms", "rows", "cursor", "locked"],
     "AbortUpload": ["lifecycle"],
 }
 
 FIELDS_OF_4 = {
-    "Route": ["withholds"],
+    "ReplicationRoute": ["withholds"],
     "SetInventory": ["bucket", "name", "definition"],
-    "Definition": ["configuration", "starter", "every_days"],
-    "StartReport": ["bucket", "name", "if_due", "epoch"],
-    "AdvanceReport": ["bucket", "name", "revision", "after", "until", "file", "epoch"],
+    "InventoryDefinition": ["configuration", "starter", "every_days"],
+    "StartInventoryReport": ["bucket", "name", "if_due", "epoch"],
+    "AdvanceInventoryReport": ["bucket", "name", "revision", "after", "until", "file", "epoch"],
     "ReportFile": ["md5", "size", "objects"],
-    "FinishReport": ["bucket", "name", "revision", "manifest", "epoch"],
-    "FailReport": ["bucket", "name", "revision", "error", "is_final", "epoch"],
-    "SetRates": ["kind", "name", "requests_per_s", "bytes_per_s"],
+    "FinishInventoryReport": ["bucket", "name", "revision", "manifest", "epoch"],
+    "FailInventoryReport": ["bucket", "name", "revision", "error", "is_final", "epoch"],
+    "SetRateLimits": ["kind", "name", "requests_per_s", "bytes_per_s"],
     "Rates": ["requests_per_s", "bytes_per_s"],
     "User": ["rates"],
     "SetCompression": ["bucket", "compression"],
@@ -276,28 +276,28 @@ FIELDS_OF_4 = {
     "Frames": ["content_bytes", "ends"],
     "CreateBucket": ["compression"],
     "Part": ["compressed"],
-    "Assembled": ["compressed", "saved_bytes"],
+    "AssembledBody": ["compressed", "saved_bytes"],
     "StagePart": ["compress", "decompress", "offset"],
     "Delivery": ["origin", "purpose"],
-    "NoteDelivery": ["is_missing"],
+    "RecordDelivery": ["is_missing"],
     "SetTags": ["sender_version"],
     "SetRetention": ["sender_version"],
     "SetLegalHold": ["sender_version"],
-    "NoteDeliveries": ["notes", "epoch"],
+    "RecordDeliveries": ["notes", "epoch"],
     "RenewShare": ["holder", "lease_epoch", "epoch", "is_working"],
-    "ReserveTime": ["rate", "span_ms", "epoch"],
+    "ReserveRateLimitTime": ["rate", "span_ms", "epoch"],
     "ReportSlices": ["slices", "epoch"],
     "RepairProgress": ["scan", "unanswered"],
-    "Scan": ["step", "chunks", "places_all", "spare_max", "after_second_failure", "number", "failures"],
+    "RepairScan": ["step", "chunks", "places_all", "spare_max", "after_second_failure", "number", "failures"],
     "SliceScan": ["number", "scan", "cursor", "tally"],
-    "Tally": [
+    "ScanTally": [
         *("chunks", "made", "made_bytes", "by_spare", "names", "lost", "missing", "missing_bytes", "moving"),
         *("moving_bytes", "surplus", "unanswered", "crowded", "fragile", "garbage_bytes", "draining"),
     ],
-    "AskLinks": ["bucket"],
-    "NoteLinkChecked": ["link", "asked", "has_lost", "epoch", "still_fails"],
+    "RequestLinkCheck": ["bucket"],
+    "RecordLinkChecked": ["link", "asked", "has_lost", "epoch", "still_fails"],
     "VerifyLinks": ["bucket", "target", "reads", "repairs", "overwrites", "cancels"],
-    "NoteVerified": [
+    "RecordVerificationStep": [
         "link",
         "turn",
         "position",
@@ -308,7 +308,7 @@ FIELDS_OF_4 = {
         "unsendable",
         "epoch",
     ],
-    "Position": ["side", "after", "revision"],
+    "VerificationCursor": ["side", "after", "revision"],
     "Difference": ["kind", "key", "version_id", "detail"],
     "ReplicaRepair": ["key", "revision", "replica_id"],
     "DropGarbage": ["horizon", "chunks", "epoch"],
@@ -321,10 +321,10 @@ FIELDS_OF_4 = {
     "BackupProgress": ["done_bytes", "total_bytes", "sent_bytes", "lost_chunks"],
     "SetBackupSchedule": ["destination", "schedule"],
     "BackupSchedule": ["every_s", "keep"],
-    "NoteOldRuns": ["destination", "message"],
+    "RecordBackupCleanupError": ["destination", "message"],
     "RenameZone": ["zone", "name"],
     "ForgetBackup": ["destination"],
-    "Resume": [],
+    "ResumeCluster": [],
 }
 
 FIELDS_OF_5 = {
@@ -333,7 +333,7 @@ FIELDS_OF_5 = {
     "AccessKey": ["external"],
     "Disk": ["capacity", "drive"],
     "ChangeDisk": ["capacity", "drive"],
-    "Original": ["version_id", "created_ms", "etag", "is_sent_anew"],
+    "OriginalAttributes": ["version_id", "created_ms", "etag", "is_sent_anew"],
     "PutObject": ["original"],
     "BackupProgress": ["mended_files", "damaged_runs"],
     "DeleteObject": ["original"],
@@ -343,8 +343,8 @@ FIELDS_OF_5 = {
 
 FIELDS_OF_6 = {
     "ScanStep": ["ranges"],
-    "Expire": ["range_number"],
-    "Scan": ["disks"],
+    "ApplyExpiries": ["range_number"],
+    "RepairScan": ["disks"],
     "RepairProgress": ["count_ms"],
 }
 
@@ -408,7 +408,7 @@ def test_additions_to_users_and_keys_need_version_2() -> None:
 
 
 def test_every_field_of_a_command_has_a_version() -> None:
-    known = FIELD_NAMES_OF_1 | {"Which": ["revision", "version_id"]}
+    known = FIELD_NAMES_OF_1 | {"VersionSelector": ["revision", "version_id"]}
     for added in (FIELDS_OF_2, FIELDS_OF_3, FIELDS_OF_4, FIELDS_OF_5, FIELDS_OF_6):
         for name, fields in added.items():
             known[name] = known.get(name, []) + fields
