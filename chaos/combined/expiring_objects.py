@@ -60,7 +60,7 @@ class ExpiringObjects:
         left = dict(self._expected)
         with trio.move_on_after(RECOVERED_S_MAX):
             for key, expected in self._expected.items():
-                # Waits for the steward.
+                # Polls until the steward has applied the lifecycle rule to this key.
                 while (status := await self._send("GET", key)) not in (expected, 404):  # noqa: ASYNC110
                     await trio.sleep(_RETRY_S)
                 if status != expected:

@@ -51,7 +51,7 @@ async def _remove(site: Site, name: str) -> None:
 
 async def _start_added(site: Site) -> None:
     """Wait until a new chunk daemon appears in the configuration, and start its process, as a supervisor would."""
-    # Waits for `trilith node add`.
+    # Polls until `trilith node add` has written the new daemon into the configuration.
     while len((config := load(site.roles.folder / FILE_NAME)).chunkd) == len(site.daemons):  # noqa: ASYNC110
         await trio.sleep(0.1)
     site.roles.config = config

@@ -88,7 +88,7 @@ class SharedContents:
                 nursery.start_soon(self._read_and_delete, owner)
         left: list[Replica] = []
         with trio.move_on_after(COLLECTED_S_MAX):
-            # Waits for garbage collection.
+            # Polls until garbage collection has deleted all replicas.
             while left := await trio.to_thread.run_sync(self._replicas):  # noqa: ASYNC110
                 await trio.sleep(1)
             return

@@ -110,7 +110,7 @@ class Recording:
         tracing.append("--seccomp-bpf")  # makes strace stop the process only for the traced calls
         client = [sys.executable, "-P", "-m", "chaos.crash.workload"]
         arguments = [str(self.file), str(self.operations), str(self.marks)]
-        # Strace and our own module.
+        # The command runs only strace and a module of this package, so its arguments are trusted.
         subprocess.run([*tracing, "-o", str(self.record), *client, *arguments], check=True)  # noqa: S603
 
     def files(self, kind: type[Files] = Files) -> Files:
@@ -264,7 +264,7 @@ class Checker:
     def check(self, folder: Path) -> Found:
         """Start a member on a folder in the subprocess, and return the state that it recovered."""
         if self._process is None:
-            # Our own module.
+            # The command runs only a module of this package, so its arguments are trusted.
             self._process = subprocess.Popen(self._command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)  # noqa: S603
         process = self._process
         assert process.stdin is not None
@@ -277,7 +277,8 @@ class Checker:
         self._process = None
         process.communicate()
         return Found(
-            error=f"the checking process exited with code {process.returncode}", signal=max(0, -process.returncode)
+            error=f"the process that checks crash states exited with code {process.returncode}",
+            signal=max(0, -process.returncode),
         )
 
     def close(self) -> None:

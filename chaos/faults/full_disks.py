@@ -130,7 +130,7 @@ class _Disks:
         for place in self.places:
             _copy(place, _beside(place, "aside"))
             self._mount_at(place)
-            write_in_place(place)  # prepares the empty folder in the same way as a new member's folder
+            write_in_place(place)  # turns off copy-on-write on btrfs, as is done for a new member
             _copy(_beside(place, "aside"), place)
             shutil.rmtree(_beside(place, "aside"))
 

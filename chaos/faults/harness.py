@@ -109,7 +109,7 @@ class Harness[C: LocalCluster | Roles]:
             await self.restart(*names)
         else:
             with trio.fail_after(RECOVERY_S_MAX):
-                # Polls the pid files.
+                # Polls the pid files until the supervisor has restarted each process.
                 while any(cluster.pid(name) in (None, pid) for name, pid in pids.items()):  # noqa: ASYNC110
                     await trio.sleep(0.05)
 

@@ -1,8 +1,8 @@
-"""Runs a role with a wrong wall clock: `python -P -m chaos.harness.clock_offset FILE python -P -m ROLE ...`.
+"""Runs a node process with a shifted wall clock: `python -P -m chaos.harness.clock_offset FILE python -P -m ROLE ...`.
 
-FILE has the offset, a signed number of nanoseconds in 8 bytes, and may change at any time: the clock then jumps. Only
-`time.time` and `time.time_ns` are shifted, which is how the roles read the clock. The monotonic clock is unchanged, as
-when an administrator or NTP sets a machine's clock (clock_gettime(2)).
+FILE contains the offset as a signed 8-byte number of nanoseconds. The offset may change at any time, which makes the
+clock jump. Only `time.time` and `time.time_ns` are shifted, because the nodes read the wall clock through them. The
+monotonic clock is unchanged, as it is when an administrator or NTP sets a machine's clock (clock_gettime(2)).
 """
 
 import mmap
@@ -16,7 +16,7 @@ _OFFSET = struct.Struct("<q")
 
 
 class Offset:
-    """The offset of a clock, shared through a file."""
+    """The offset of a process's wall clock, shared with the test through a memory-mapped file."""
 
     def __init__(self, file: Path) -> None:
         if not file.exists():
@@ -30,12 +30,12 @@ class Offset:
         return int(_OFFSET.unpack_from(self._map)[0])
 
     def set(self, seconds: float) -> None:
-        """Let the clock jump to this many seconds ahead of the true time, or behind it if negative."""
+        """Set the clock to `seconds` ahead of the real time, or behind it if the value is negative."""
         _OFFSET.pack_into(self._map, 0, round(seconds * 1e9))
 
 
 def shift(offset: Offset) -> None:
-    """Shift this process's wall clock from now on."""
+    """Patch `time.time` and `time.time_ns` in this process so that they add `offset`."""
     true_ns = time.time_ns
 
     def time_ns() -> int:
@@ -46,12 +46,12 @@ def shift(offset: Offset) -> None:
 
 
 def command(file: Path) -> list[str]:
-    """The command that is put before a role's own command line."""
+    """Return the command prefix that runs a node with the clock offset stored in `file`."""
     return [sys.executable, "-P", "-m", "chaos.harness.clock_offset", str(file)]
 
 
 def main() -> None:
-    """Run the role that the rest of the command line names."""
+    """Shift the wall clock, and run the Python module that the rest of the command line specifies."""
     file, *line = sys.argv[1:]
     shift(Offset(Path(file)))
     at = line.index("-m") + 1

@@ -1,8 +1,8 @@
-"""Delays the IP packets between the hosts of `chaos.harness.namespaces`, also on a kernel without netem.
+"""Delays the IP packets between the hosts of `chaos.harness.namespaces`, even on a kernel without netem.
 
-Each host routes to the others through a TUN device, and a thread passes the packets on. So TCP itself sees the delay,
-which a proxy would hide from it. With segmentation offload a packet has up to 64 KiB, so the thread needs little CPU.
-Source: the kernel's `Documentation/networking/tuntap.rst` and `linux/if_tun.h`.
+Each host routes to the other hosts through a TUN device, and a thread forwards the packets after a delay. TCP itself
+therefore experiences the delay, which a proxy would hide from it. With segmentation offload a packet has up to 64 KiB,
+so the thread needs little CPU time. Source: the kernel's `Documentation/networking/tuntap.rst` and `linux/if_tun.h`.
 """
 
 import fcntl
@@ -24,14 +24,15 @@ _TUNSETIFF = 0x400454CA
 _TUNSETOFFLOAD = 0x400454D0
 _FLAGS = 0x5001  # IFF_TUN, IFF_NO_PI, IFF_VNET_HDR
 _OFFLOADS = 0x3  # TUN_F_CSUM, TUN_F_TSO4
-_DESTINATION = slice(26, 30)  # in an IPv4 header that follows the 10 bytes of the offload header
+_DESTINATION = slice(26, 30)  # destination address in the IPv4 header, after the 10-byte offload header
 _PACKET_BYTES_MAX = 66_000
 _IDLE_S = 0.1
 
 
 @contextmanager
 def delayed(hosts: Collection[int], round_trip_s: float) -> Iterator[None]:
-    """Add this time to each round trip between two of the hosts. Their open connections continue."""
+    """Add `round_trip_s` to each round trip between the hosts while the context is active. Existing connections stay
+    open."""
     with ExitStack() as stack:
         devices: dict[bytes, int] = {}
         for host in hosts:

@@ -1,6 +1,7 @@
-"""A small HTTP/1.1 client on trio for load and benchmarks: one connection, low CPU use, streamed bodies.
+"""A small HTTP/1.1 client on trio for load tests and benchmarks, with one connection, low CPU use and streamed bodies.
 
-Unlike the product's client it never retries and never hides how a request ended, because it measures and records.
+Unlike the product's client, it never retries and always reports how a request ended, because its callers measure and
+record each request.
 """
 
 from collections.abc import Callable, Iterable
@@ -16,7 +17,7 @@ from chaos.harness.signing import Signer
 _READ_BYTES = 256 * 1024
 
 _DROPPED = memoryview(bytearray(1024 * 1024))
-"""Receives the bodies that are only counted, of all connections: nothing reads it."""
+"""A scratch buffer that all connections share for response bodies that are only counted. Its content is never read."""
 
 _ENDED_EARLY = "the connection ended before the response was complete"
 
@@ -26,12 +27,13 @@ class ConnectionFailed(Exception):
 
 
 class NotSent(ConnectionFailed):
-    """There was no connection, so nothing was sent."""
+    """The connection could not be opened, so the request was certainly not sent."""
 
 
 @dataclass
 class Response:
-    """Status, headers with lower-case names, and the body unless it went to a sink or was only counted."""
+    """An HTTP response. Header names are in lower case. `body` is empty if the body was passed to a sink or only
+    counted."""
 
     status: int = 0
     headers: dict[str, str] = field(default_factory=dict)
@@ -40,7 +42,7 @@ class Response:
 
 
 class _ResponseParser:
-    """Callbacks of httptools for one response."""
+    """Collects one HTTP response from the callbacks of the httptools parser."""
 
     def __init__(self, sink: Callable[[bytes], None] | None, *, has_body: bool) -> None:
         self.response = Response()
@@ -56,7 +58,7 @@ class _ResponseParser:
 
     def on_headers_complete(self) -> None:
         self.response.status = self.parser.get_status_code()
-        if not self._has_body:  # the parser would wait for as many bytes as Content-Length says
+        if not self._has_body:  # after HEAD, the parser would wait for Content-Length bytes that never come
             self.on_message_complete()
 
     def on_body(self, body: bytes) -> None:
@@ -72,16 +74,18 @@ class _ResponseParser:
 
     @property
     def body_bytes_left(self) -> int:
-        """What is missing of a body of known length; 0 before the end of the head."""
+        """The number of body bytes still to be received. It is 0 until the headers are complete, and without a
+        Content-Length."""
         if self.done or self.response.status < 200 or "content-length" not in self.response.headers:
             return 0
         return int(self.response.headers["content-length"]) - self.response.size
 
 
 class Connection:
-    """One connection for sequential requests, reopened after an error.
+    """One HTTP connection for sequential requests, which is reopened after an error.
 
-    It uses the native dialect, or S3 with `s3`: then each request is signed, and a streamed body is not hashed.
+    By default it authenticates for the REST API. With `s3`, it signs each request for the S3 API, without hashing a
+    streamed body.
     """
 
     def __init__(self, access: Access, *, timeout_s: float = 60.0, s3: bool = False) -> None:
@@ -106,8 +110,12 @@ class Connection:
         sink: Callable[[bytes], None] | None = None,
         count_only: bool = False,
     ) -> Response:
-        """Send a request. `path` is already encoded; `headers` are complete lines. Each piece of `body` is sent before
-        the next is taken. `count_only`: the response has only the size of its body. Raises ConnectionFailed, NotSent.
+        """Send a request and return the response.
+
+        `path` must already be URL-encoded, and `headers` must be complete header lines. Each piece of `body` is sent
+        before the next piece is read. With `count_only`, the response body is discarded and only its size is returned.
+
+        Raises NotSent if no connection can be opened, and ConnectionFailed if the connection fails or times out later.
         """
         length = len(body) if isinstance(body, bytes) else size
         if self._signer is not None:
@@ -127,7 +135,7 @@ class Connection:
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, httptools.HttpParserError) as error:
             self.close_nowait()
             raise ConnectionFailed(f"{method} {path}: {error!r}") from error
-        except BaseException:  # a cancel too: the response would be read as the next one's
+        except BaseException:  # includes cancellation: the next request would read this response
             self.close_nowait()
             raise
 
@@ -136,7 +144,7 @@ class Connection:
             try:
                 self._stream = await trio.open_tcp_stream(self._host, self._port)
             except OSError as error:
-                raise NotSent(f"no connection to {self._host}:{self._port}: {error!r}") from error
+                raise NotSent(f"cannot connect to {self._host}:{self._port}: {error!r}") from error
         return self._stream
 
     async def _receive(self, stream: trio.SocketStream, parsed: _ResponseParser, *, count_only: bool) -> Response:
@@ -159,7 +167,7 @@ class Connection:
 
 
 async def _count_body(stream: trio.SocketStream, parsed: _ResponseParser) -> None:
-    """Receive the rest of a body without the parser, which would copy each piece into a new object."""
+    """Receive and count the rest of a body, bypassing the parser, which would copy each piece into a new object."""
     while left := parsed.body_bytes_left:
         count = await stream.socket.recv_into(_DROPPED[:left])
         if not count:

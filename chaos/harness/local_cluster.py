@@ -1,6 +1,6 @@
 """A complete local cluster as a test fixture, created in its own folder on free ports.
 
-Only processes in the cluster's own pid files are ever signalled.
+It sends signals only to the processes listed in the cluster's own pid files.
 """
 
 import os
@@ -27,21 +27,25 @@ from cluster.local.sections import edit_config
 from cluster.process import read_pid
 
 NO_STATE = {"XDG_STATE_HOME": os.devnull}
-"""The environment in which a cluster starts that the user's own commands must not find."""
+"""Environment variables that keep a test cluster out of the user's state directory, so that the user's own `trilith`
+commands do not find it."""
 
 
 class LocalCluster:
-    """`trilith up --detach` in `folder`, by default with one API process, however large the machine is; a context
-    manager that stops the cluster. With `source` it runs the program in that source tree."""
+    """A context manager that starts a cluster in `folder` with `trilith up --detach`, and stops it at the end.
+
+    The cluster has one API process by default, whatever the size of the machine. With `source`, it runs the code in
+    that source tree.
+    """
 
     def __init__(self, folder: Path, *options: str, source: Path | None = None) -> None:
         self._source = source
         self.folder = folder
-        self._options = ("--apis", "1", *options)  # the last one counts
+        self._options = ("--apis", "1", *options)  # a later `--apis` in `options` overrides this default
 
     @classmethod
     def for_machine(cls, folder: Path) -> Self:
-        """With as many API processes as `trilith up` starts on this machine."""
+        """Return a cluster with as many API processes as `trilith up` starts by default on this machine."""
         return cls(folder, "--apis", str(default_apis()))
 
     def __enter__(self) -> Self:
@@ -57,7 +61,10 @@ class LocalCluster:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """The same for a program on trio. The cluster is stopped in any case, even if it was never ready."""
+        """Start the cluster and stop it when the context exits. This is the async form of the context manager.
+
+        The cluster is always stopped, even if it never became ready.
+        """
         try:
             await trio.to_thread.run_sync(self.up)
             yield
@@ -69,18 +76,22 @@ class LocalCluster:
             await trio.to_thread.run_sync(self.down)
 
     def command(self, *arguments: str, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
-        """Run `trilith ...` and return its output."""
+        """Run `trilith` with these arguments, and return the completed process with its output."""
         line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
         if self._source is not None:
             options["env"] = {**options.get("env", os.environ), "PYTHONPATH": str(self._source)}
-        return subprocess.run(line, capture_output=True, text=True, check=check, **options)  # noqa: S603 - ourselves
+        # The command runs only Trilith itself, so its arguments are trusted.
+        return subprocess.run(line, capture_output=True, text=True, check=check, **options)  # noqa: S603
 
     def up(self) -> None:
-        """Start the cluster (again) with its first options, and wait until it serves. Some nodes may have failed."""
+        """Start or restart the cluster with its original options, and wait until it serves requests.
+
+        Succeeds even if some nodes failed to start.
+        """
         line = ("up", str(self.folder), "--detach", "--port", "0", "--admin-port", "0", *self._options)
         done = self.command(*line, check=False, env=os.environ | NO_STATE)
         if done.returncode not in (CommandExit.OK, CommandExit.INCOMPLETE):
-            self.command("down", str(self.folder), check=False)  # it may still be starting
+            self.command("down", str(self.folder), check=False)  # the cluster may still be starting
             raise RuntimeError(f"the cluster did not start: {done.stderr}{self.logs()}")
 
     def down(self) -> None:
@@ -89,24 +100,24 @@ class LocalCluster:
 
     @property
     def config(self) -> Config:
-        """Its cluster.toml."""
+        """The cluster's current configuration, read from cluster.toml."""
         return load(self.folder / FILE_NAME)
 
     def access(self, *, operator: bool = False) -> Access:
-        """The endpoint and the root key."""
+        """Return the root key and the endpoint of the object port, or of the operator port if `operator` is true."""
         return find(str(self.folder), None, operator=operator)
 
     def status(self) -> dict[str, Any]:
-        """`/status` of the operator port. Raises Unavailable."""
+        """Return the response of `/status` on the operator port. Raises Unavailable if the API does not respond."""
         with Client(self.access(operator=True)) as client:
             return decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
 
     def pid(self, name: str) -> int | None:
-        """The process id of a running node, else None."""
+        """Return the pid of the named node, or None if it is not running."""
         return read_pid(self.folder / "run" / f"{name}.pid")
 
     def signal(self, name: str, number: signal.Signals = signal.SIGKILL) -> int | None:
-        """Signal a node's process. Returns its id, or None if there was none."""
+        """Send a signal to a node's process. Return its pid, or None if it is not running."""
         pid = self.pid(name)
         if pid is None:
             return None
@@ -117,27 +128,28 @@ class LocalCluster:
         return pid
 
     def leader(self, *, timeout_s: float = 30.0) -> str:
-        """The name of the current leader. Raises TimeoutError."""
+        """Wait until the cluster has a leader, and return the leader's name. Raises TimeoutError after `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while True:
             with suppress(TrilithError):
                 if (found := self.status()["leader"]) is not None:
                     return str(found)
             if time.monotonic() > deadline:
-                raise TimeoutError(f"no leader after {timeout_s} s{self.logs()}")
+                raise TimeoutError(f"the cluster has no leader after {timeout_s} s{self.logs()}")
             time.sleep(0.05)
 
     def wait_until[T](self, condition: Callable[[], T], *, timeout_s: float = 90.0) -> T:
-        """Poll `condition` until it returns something true, and return that. Raises TimeoutError."""
+        """Poll `condition` until it returns a truthy value, and return that value. Raises TimeoutError after
+        `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         while not (found := condition()):
             if time.monotonic() > deadline:
                 raise TimeoutError(f"the condition is still false after {timeout_s} s{self.logs()}")
-            time.sleep(0.2)  # most conditions ask for the status, which costs each node some work
+            time.sleep(0.2)  # polls slowly, because most conditions request the status from every node
         return found
 
     def all_up(self) -> bool:
-        """Whether the API reports all members and chunk daemons as up."""
+        """Return whether the API reports all members and chunk daemons as up."""
         try:
             status = self.status()
         except TrilithError:
@@ -145,7 +157,7 @@ class LocalCluster:
         return all(node["up"] for kind in ("members", "chunkds") for node in status[kind])
 
     async def wait_all_up(self) -> None:
-        """Wait until all members and chunk daemons are up. Raises trio.TooSlowError."""
+        """Wait until all members and chunk daemons are up. Raises trio.TooSlowError on timeout."""
         with trio.fail_after(RECOVERY_S_MAX):
             while True:
                 if await trio.to_thread.run_sync(self.all_up):
@@ -153,7 +165,7 @@ class LocalCluster:
                 await trio.sleep(0.05)
 
     def logs(self, *, bytes_max: int = 3000) -> str:
-        """The ends of all logs, for the message of a failed test."""
+        """Return the last `bytes_max` characters of each log, for use in the message of a failed test."""
         return "".join(
             f"\n--- {file.name}\n{file.read_text(errors='replace')[-bytes_max:]}"
             for file in sorted((self.folder / "run").glob("*.log"))

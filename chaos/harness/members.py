@@ -1,7 +1,7 @@
-"""Requests to single members: the status of each, and reads and commits at one of them.
+"""Sends requests directly to individual metadata members: status requests, reads and commits.
 
-The product's client finds the leader and hides which member answered. Here a request goes to the given member, whether
-or not it leads, over a connection of its own.
+The product's client finds the leader and hides which member responded. Here each request goes to the given member over
+a separate connection, whether or not that member is the leader.
 """
 
 import os
@@ -27,7 +27,7 @@ from metaraft.protocol.results import Failed
 _STATUS_TIMEOUT_S = 1.0
 
 RECOVERY_S_MAX = 60.0
-"""How long a recovery may take, on a busy machine."""
+"""The timeout for the cluster to recover from a fault. It is long enough for a busy machine."""
 
 _NOT_AFTER_MS = 60_000
 
@@ -35,7 +35,7 @@ _decode_response: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder
 
 
 class Members:
-    """Connections to all members."""
+    """Direct RPC connections to each metadata member of a cluster."""
 
     def __init__(self, config: Config) -> None:
         me = load_identity(config, config.api[0].name)
@@ -51,7 +51,7 @@ class Members:
     @classmethod
     @asynccontextmanager
     async def connected(cls, config: Config) -> AsyncIterator[Self]:
-        """Connect to all members."""
+        """Connect to all members, and keep the connections open while the context is active."""
         members = cls(config)
         async with trio.open_nursery() as nursery:
             for channel in members._channels.values():
@@ -62,7 +62,7 @@ class Members:
             nursery.cancel_scope.cancel()
 
     async def status(self, slot: int) -> MemberStatus | None:
-        """A member's status; None if it does not respond within a second."""
+        """Return the status of the member in `slot`, or None if it does not respond within a second."""
         try:
             return decode_status(
                 await self._channels[slot].call(Method.STATUS, b"", deadline=trio.current_time() + _STATUS_TIMEOUT_S)
@@ -71,7 +71,7 @@ class Members:
             return None
 
     async def statuses(self) -> list[MemberStatus]:
-        """The statuses of all members that respond, by slot."""
+        """Return the statuses of all members that respond, sorted by slot."""
         found: dict[int, MemberStatus] = {}
 
         async def add(slot: int) -> None:
@@ -85,7 +85,8 @@ class Members:
         return [found[slot] for slot in sorted(found)]
 
     async def leader(self) -> MemberStatus:
-        """Wait for a member that leads and that a majority follows. Raises trio.TooSlowError."""
+        """Wait until a majority follows one leader, and return that leader's status. Raises trio.TooSlowError on
+        timeout."""
         with trio.fail_after(RECOVERY_S_MAX):
             while True:
                 found = led_by(await self.statuses(), len(self.names))
@@ -94,7 +95,7 @@ class Members:
                 await trio.sleep(0.02)
 
     async def wait_up(self) -> None:
-        """Wait until all members respond and follow the same leader. Raises trio.TooSlowError."""
+        """Wait until all members respond and follow the same leader. Raises trio.TooSlowError on timeout."""
         with trio.fail_after(RECOVERY_S_MAX):
             while True:
                 found = await self.statuses()
@@ -104,9 +105,9 @@ class Members:
                 await trio.sleep(0.05)
 
     async def wait_equal(self) -> bool:
-        """Without load: wait until all members have applied the same index. Returns whether their rows are equal.
+        """Wait until all members have applied the same log index, and return whether their rows are equal.
 
-        Raises trio.TooSlowError.
+        The load must have stopped. Raises trio.TooSlowError on timeout.
         """
         with trio.fail_after(RECOVERY_S_MAX):
             while True:
@@ -116,7 +117,10 @@ class Members:
                 await trio.sleep(0.05)
 
     async def etag(self, slot: int, bucket: str, key: str, *, timeout_s: float) -> str | None:
-        """An object's ETag as this member reads it, or None if there is no object. Raises TrilithError."""
+        """Read an object's ETag directly from the member in `slot`. Return None if the object does not exist.
+
+        Raises TrilithError if the member does not serve the read.
+        """
         query = encode(QueryRequest(DEFAULT_SPACE, GetObject(bucket, key, with_holders=False)))
         body = await self._channels[slot].call(Method.READ, query, deadline=trio.current_time() + timeout_s)
         match _decode_response.decode(decode_read_response(body).answer):
@@ -128,7 +132,7 @@ class Members:
                 raise ValueError(f"{self.names[slot]} returned {other} for a read of {key!r}")
 
     async def commits(self, slot: int, *, timeout_s: float) -> bool:
-        """Whether this member acknowledges a command."""
+        """Send a no-op command directly to the member in `slot`, and return whether the member acknowledges it."""
         status = await self.status(slot)
         if status is None:
             return False
@@ -141,7 +145,8 @@ class Members:
 
 
 def led_by(statuses: list[MemberStatus], slots: int) -> MemberStatus | None:
-    """The member that leads and that a majority, itself included, follows in its term."""
+    """Return the status of the leader that a majority of members, including itself, follows in its term, or None if
+    there is none."""
     for leader in statuses:
         if leader.role != "leader":
             continue

@@ -1,4 +1,5 @@
-"""Hosts on one machine: network namespaces with an address each, on one switch without other connections."""
+"""Simulates several hosts on one machine. Each host is a network namespace with its own address, on an isolated virtual
+switch."""
 
 import os
 import subprocess
@@ -15,18 +16,22 @@ def ip(*arguments: str) -> str:
 
 
 def name_of(host: int) -> str:
-    """The namespace of a host; host 0 is the switch."""
+    """Return the name of a host's network namespace. Host 0 is the switch."""
     return f"trilith-{os.getpid()}-{host}"
 
 
 def address_of(host: int) -> str:
-    """The address of a host."""
+    """Return the IP address of a simulated host."""
     return f"10.99.0.{host}"
 
 
 @contextmanager
 def connected_hosts(count: int) -> Iterator[None]:
-    """The hosts from 1 to `count`, each with the interface `lan`. Raises Refused (NoNamespaces)."""
+    """Create the hosts 1 to `count`, each connected to the switch through its interface `lan`, and delete them when the
+    context exits.
+
+    Raises Refused (NoNamespaces) without root or iproute2.
+    """
     made, hosts = [], range(1, count + 1)
     try:
         for host in (0, *hosts):
@@ -53,7 +58,10 @@ def connected_hosts(count: int) -> Iterator[None]:
 
 @contextmanager
 def entered(host: int) -> Iterator[None]:
-    """This thread, and the threads and processes that it starts, use the network of a host."""
+    """Run the current thread in a host's network namespace while the context is active.
+
+    Threads and processes that it starts inherit the namespace.
+    """
     with Path("/proc/thread-self/ns/net").open("rb") as own, Path("/run/netns", name_of(host)).open("rb") as other:
         os.setns(other, os.CLONE_NEWNET)
         try:

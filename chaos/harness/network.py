@@ -1,7 +1,8 @@
-"""A cluster with a proxy between each pair of client and member, so that single links can fail.
+"""A cluster with a proxy on each link to a member, so that individual links can be made to fail.
 
-Members and the APIs connect to members over TCP and TLS, as separate hosts do, but to proxies in this process: each
-node has its own configuration. Connections to chunk daemons are direct, unless those of the APIs are wanted as well.
+Members and API processes connect to the members over TCP and TLS, as they would on separate hosts. Each node has its
+own configuration, which points it at proxies in this process. Connections to chunk daemons are direct, unless proxies
+between the API processes and the daemons are requested too.
 """
 
 import itertools
@@ -22,11 +23,11 @@ from cluster.local.create import Shape
 from cluster.ports import free_ports
 
 type Change = Callable[[Proxy], None]
-"""Begins the fault of a link. `Proxy.heal` ends it."""
+"""A function that starts a fault on a link. `Proxy.heal` ends the fault."""
 
 
 def hold_one_way(link: Proxy) -> None:
-    """Hold the messages of the node that has connected."""
+    """Stall the data that the connecting node sends on a link, while data in the other direction still passes."""
     link.forward.hold()
 
 
@@ -45,9 +46,10 @@ SLOW: Mapping[str, Change] = {
 
 
 class Network(Roles):
-    """The processes of a cluster that uses TCP, and the links to its members.
+    """The processes of a cluster that uses TCP, with a proxy on each link to a member.
 
-    With `chunkds` it also has the links from the APIs to the chunk daemons. `config` has no proxies.
+    With `chunkds`, the links from the API processes to the chunk daemons have proxies too. `config` contains the nodes'
+    real addresses, not those of the proxies.
     """
 
     def __init__(
@@ -61,7 +63,7 @@ class Network(Roles):
             pairs += itertools.product(self.apis, [node.name for node in self.config.chunkd])
         self._ports, rng = dict(zip(pairs, free_ports(len(pairs)), strict=True)), random.Random(seed)
         self.links = {pair: Proxy(port, self._port(pair[1]), rng) for pair, port in self._ports.items()}
-        """By the node that connects and the node that listens."""
+        """The proxy of each link, by the names of the connecting node and the listening node."""
 
     def _port(self, name: str) -> int:
         node = self.config.role(name)
@@ -72,7 +74,7 @@ class Network(Roles):
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """Run the proxies and all processes."""
+        """Run the proxies and all processes of the cluster while the context is active."""
         for source in self.members + self.apis:
             members, daemons = (
                 tuple(
@@ -96,20 +98,20 @@ class Network(Roles):
             nursery.cancel_scope.cancel()
 
     def between(self, ones: Iterable[str], others: Iterable[str]) -> list[Proxy]:
-        """All links between two groups, both ways."""
+        """Return all links between two groups of nodes, in both directions."""
         ones, others = list(ones), list(others)
         pairs = {*itertools.product(ones, others), *itertools.product(others, ones)}
         return [link for pair, link in self.links.items() if pair in pairs]
 
     def links_of(self, name: str, *, with_apis: bool) -> list[Proxy]:
-        """The links between a node and all members, and perhaps the APIs."""
+        """Return the links between a node and all members, and also the API processes if `with_apis` is true."""
         return self.between([name], self.members + self.apis if with_apis else self.members)
 
     def connected(self, one: str, other: str) -> bool:
-        """Whether two members can communicate both ways."""
+        """Return whether two members can communicate in both directions."""
         return self.links[one, other].open and self.links[other, one].open
 
     def heal(self) -> None:
-        """Make all links work."""
+        """Remove the faults from all links."""
         for link in self.links.values():
             link.heal()

@@ -1,7 +1,7 @@
-"""The processes of a cluster without a supervisor, each started, stopped and watched separately.
+"""Runs the processes of a cluster without a supervisor, so that a test can start, stop and monitor each one separately.
 
-Separate hosts run them like this: `python -P -m ROLE --config FILE --node NAME`. A killed process stays dead until
-`start` is called.
+Each process is started as it is on a real host: `python -P -m ROLE --config FILE --node NAME`. A killed process is not
+restarted until `start` is called.
 """
 
 import dataclasses
@@ -30,21 +30,28 @@ from cluster.process import end_with_parent
 
 
 def private_bytes(pid: int) -> int:
-    """Resident memory of a process without mapped files (proc(5), statm). It includes what forks share."""
+    """Return the resident memory of a process without its mapped files (statm in proc(5)).
+
+    Pages that are shared with forked processes are counted in full.
+    """
     resident, shared = map(int, Path(f"/proc/{pid}/statm").read_text().split()[1:3])
     return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
 
 
 def proportional_bytes(pid: int) -> int:
-    """As `private_bytes`, but a page that forks share is divided among them, so that a sum counts it once (proc(5),
-    smaps_rollup)."""
+    """Return the anonymous memory of a process, with each shared page divided among the processes that share it.
+
+    Unlike with `private_bytes`, a sum over forked processes counts each page once (smaps_rollup in proc(5)).
+    """
     words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
     return int(words[words.index("Pss_Anon:") + 1]) * 1024
 
 
 class Roles:
-    """All roles of the cluster in `folder`, created on free ports if there is none; a context manager that starts and
-    stops them."""
+    """A context manager that starts and stops all processes of the cluster in `folder`, without a supervisor.
+
+    If the folder has no cluster yet, one is created on free ports.
+    """
 
     def __init__(self, folder: Path, shape: Shape | None = None, *, wrap: dict[str, list[str]] | None = None) -> None:
         self.folder = folder
@@ -54,19 +61,19 @@ class Roles:
             port, admin_port = free_ports(2)
             self.config = create(folder, dataclasses.replace(shape or Shape(), port=port, admin_port=admin_port))
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        self.files: dict[str, Path] = {}  # by role, where it differs from the cluster's
+        self.files: dict[str, Path] = {}  # configuration file by node name, for nodes that do not use cluster.toml
         self._wrap = wrap or {}
         self._starts = itertools.count(1)
         (folder / "run").mkdir(mode=0o700, exist_ok=True)
 
     def configure(self, config: Config) -> None:
-        """Change the configuration, effective from each role's next start."""
+        """Write a new configuration, which takes effect at each node's next start."""
         self.config = config
         (self.folder / FILE_NAME).write_text(dump(config))
 
     @property
     def _names(self) -> list[str]:
-        return [node.name for node in self.config.nodes]  # callers may add nodes before the start
+        return [node.name for node in self.config.nodes]  # not cached, because callers may add nodes before the start
 
     def __enter__(self) -> Self:
         try:
@@ -82,8 +89,11 @@ class Roles:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
-        """The same for a program on trio. The processes are started in its own thread, because each ends with its
-        thread."""
+        """Start all processes, and stop them when the context exits. This is the async form of the context manager.
+
+        The processes are started from trio's main thread, because a child process is killed when the thread that
+        started it exits.
+        """
         try:
             self._start(self._names)
             await trio.to_thread.run_sync(self._wait_up, self._names)
@@ -93,7 +103,7 @@ class Roles:
                 await trio.to_thread.run_sync(self.end)
 
     def end(self) -> None:
-        """Stop all processes that still run."""
+        """Stop all processes that are still running."""
         for process in self.processes.values():
             if process.poll() is None:
                 process.send_signal(signal.SIGCONT)
@@ -107,11 +117,12 @@ class Roles:
                 process.wait()
 
     def log_file(self, name: str) -> Path:
-        """A role's log since its last start; earlier ones have a number at the end of their names."""
+        """Return the path of a node's log since its last start. Earlier logs have a number appended to this path."""
         return self.folder / "run" / f"{name}.log"
 
     def start(self, name: str, *, wait: bool = True, wrap: Sequence[str] = ()) -> None:
-        """Start one role, with its command line as arguments of the command `wrap`."""
+        """Start the process of one node. `wrap` is a command prefix, such as strace, that runs the node's command
+        line."""
         file = self.files.get(name, self.folder / FILE_NAME)
         command = role_command(role_of(self.config.role(name)), file, name)
         log_file = self.log_file(name)
@@ -124,23 +135,23 @@ class Roles:
                 stdout=log,
                 stderr=log,
                 process_group=0,
-                preexec_fn=end_with_parent(),  # noqa: PLW1509 - one prctl, looked up before the fork
+                preexec_fn=end_with_parent(),  # noqa: PLW1509 - only calls prctl, which is resolved before the fork
             )
         if wait:
             self.wait_ready(name)
 
     def wait_ready(self, name: str, *, timeout_s: float = 120.0) -> None:
-        """Wait until a role has logged that it is ready."""
+        """Wait until a node logs that it is ready. Raises RuntimeError if it exits or the timeout expires."""
         deadline = time.monotonic() + timeout_s
         while not self.log_entries(name, "ready"):
             code = self.processes[name].poll()
             if code is not None or time.monotonic() > deadline:
-                what = f"is not ready after {timeout_s} s" if code is None else f"exited with {code}"
+                what = f"is not ready after {timeout_s} s" if code is None else f"exited with code {code}"
                 raise RuntimeError(f"{name} {what}: {self.log_file(name).read_text()[-3000:]}")
             time.sleep(0.02)
 
     def restore(self) -> None:
-        """Start dead processes, continue stopped ones, and wait until all roles are up."""
+        """Restart the processes that have exited, resume the paused ones, and wait until all nodes are up."""
         dead = [name for name, process in self.processes.items() if process.poll() is not None]
         for name in set(self.processes).difference(dead):
             self.kill(name, signal.SIGCONT)
@@ -157,12 +168,15 @@ class Roles:
         self.wait_cluster_ready()
 
     def wait_cluster_ready(self, *, timeout_s: float = 60.0) -> None:
-        """Wait until the default bucket and all roles are up: the API serves earlier, but then writes have fewer
-        replicas."""
+        """Wait until the default bucket exists and all nodes are up.
+
+        The API serves requests earlier, but writes would then get fewer replicas.
+        """
         self.wait_for_status(lambda status: status["ready"] and status["state"] == "ok", timeout_s=timeout_s)
 
     def wait_for_status(self, accept: Callable[[dict[str, Any]], object], *, timeout_s: float = 60.0) -> None:
-        """Wait until the first API has a status that is accepted. Raises TimeoutError."""
+        """Wait until `accept` returns true for the status of the first API process. Raises TimeoutError after
+        `timeout_s`."""
         deadline = time.monotonic() + timeout_s
         with Client(self.access(operator=True)) as client:
             while True:
@@ -177,7 +191,7 @@ class Roles:
                 time.sleep(0.1)
 
     def log_entries(self, name: str, event: str) -> list[dict[str, object]]:
-        """Log entries with this event since the role's last start."""
+        """Return the entries for `event` in a node's log since its last start."""
         found = []
         for line in self.log_file(name).read_text(errors="replace").splitlines():
             if event in line:
@@ -190,23 +204,24 @@ class Roles:
         return found
 
     def kill(self, name: str, number: signal.Signals = signal.SIGKILL) -> None:
-        """Signal a role, and wait for its end after SIGKILL and SIGTERM."""
+        """Send a signal to a node's process. For SIGKILL and SIGTERM, also wait until the process exits."""
         process = self.processes[name]
         process.send_signal(number)
         if number in (signal.SIGKILL, signal.SIGTERM):
             process.wait(30)
 
     def stop(self, name: str) -> None:
-        """Stop a role gracefully, and wait for its end."""
+        """Stop a node gracefully, and wait until its process exits."""
         self.kill(name, signal.SIGTERM)
 
     def resident_bytes(self, name: str) -> int:
-        """Resident memory of a role (proc(5), statm)."""
+        """Return the resident memory of a node's process (statm in proc(5))."""
         pages = int(Path(f"/proc/{self.processes[name].pid}/statm").read_text().split()[1])
         return pages * os.sysconf("SC_PAGE_SIZE")
 
     def access(self, *, operator: bool = False, api: int = 0) -> Access:
-        """The endpoint of an API, and the root key."""
+        """Return the root key and the endpoint of API process number `api`: its object port, or its operator port if
+        `operator` is true."""
         node = self.config.api[api]
         keys = identity.read_credentials(self.config.path(self.config.identity.credentials))
         listen = node.operator_listen if operator else node.object_listen

@@ -1,4 +1,4 @@
-"""Runs the programs of other projects that a benchmark needs."""
+"""Runs the third-party programs that a benchmark needs."""
 
 import subprocess
 from pathlib import Path
@@ -7,7 +7,10 @@ from cluster.errors import Refused
 
 
 def output_of(program: str, *arguments: str | Path) -> str:
-    """Run a program from the PATH, and return its output. Raises Refused (NoProgram, ProgramFailed)."""
+    """Run a program from the PATH, and return its standard output.
+
+    Raises Refused with the code NoProgram if the program is not installed, or ProgramFailed if it fails.
+    """
     try:
         done = subprocess.run([program, *arguments], capture_output=True, text=True, check=False)  # noqa: S603
     except FileNotFoundError:

@@ -1,8 +1,8 @@
-"""A TCP proxy that simulates a faulty network: it holds, delays, throttles, cuts or corrupts data, in each direction.
+"""A TCP proxy that simulates a faulty network. It can hold, delay, throttle, cut or corrupt data in each direction.
 
-It sits between one node that connects and one that listens, so that only this link fails. *Held* data waits and is
-delivered late. *Cut* connections are reset, and new ones closed at once. Damage corrupts one piece of the stream, and
-the proxy reports when that connection ends.
+Each proxy sits between one connecting node and one listening node, so that only this link fails. *Held* data waits and
+is delivered late. On a *cut* link, connections are reset and new connections are closed immediately. *Damage* corrupts
+one piece of the stream, and the proxy reports when the affected connection closes.
 """
 
 import random
@@ -15,7 +15,7 @@ from typing import Literal
 import trio
 
 PIECE_BYTES = 64 * 1024
-_PIECES_WAITING = 64  # in one direction; then the sender has to wait
+_PIECES_WAITING = 64  # queue length per direction; a full queue blocks the sender
 
 type Damage = Literal["flip", "truncate", "duplicate"]
 
@@ -24,7 +24,10 @@ DAMAGES: tuple[Damage, ...] = ("flip", "truncate", "duplicate")
 
 @dataclass
 class Damaged:
-    """One corrupted piece of the stream: `done` when it was sent, `dropped` when its connection has ended."""
+    """Tracks one injected corruption of a stream.
+
+    `done` is set when the corrupt piece has been sent, and `dropped` is set when its connection has closed.
+    """
 
     kind: Damage
     done: trio.Event = field(default_factory=trio.Event)
@@ -32,7 +35,7 @@ class Damaged:
 
 
 class Flow:
-    """One direction of a link, for all its connections."""
+    """The fault settings for one direction of a link. They apply to all connections on that link."""
 
     def __init__(self, rng: random.Random) -> None:
         self.delay_s = 0.0
@@ -44,27 +47,31 @@ class Flow:
 
     @property
     def open(self) -> bool:
-        """Whether data passes, however slowly."""
+        """Whether data passes in this direction, however slowly."""
         return self._open.is_set()
 
     def hold(self) -> None:
-        """Hold all data until `heal`."""
+        """Hold back all data in this direction until `heal` is called."""
         if self._open.is_set():
             self._open = trio.Event()
 
     def heal(self) -> None:
-        """Let all data pass, immediately and unchanged."""
+        """Remove all faults, so that data passes immediately and unchanged."""
         self.delay_s, self.bytes_per_s = 0.0, float("inf")
         self._damage = None
         self._open.set()
 
     def damage(self, kind: Damage) -> Damaged:
-        """Corrupt the next piece."""
+        """Corrupt the next piece of data that passes, and return an object that tracks this corruption."""
         self._damage = Damaged(kind)
         return self._damage
 
     async def forward_piece(self, data: bytes, due: float) -> tuple[bytes, Damaged | None]:
-        """Wait until a piece may pass. Returns it, corrupted if `damage` was called."""
+        """Wait until a piece of data may pass, and return the bytes to send.
+
+        If `damage` was called, the bytes are corrupted, and the object that tracks the corruption is returned with
+        them.
+        """
         await trio.sleep_until(due)
         await self._open.wait()
         await trio.sleep(len(data) / self.bytes_per_s)
@@ -87,7 +94,7 @@ def _corrupted(data: bytes, kind: Damage, rng: random.Random) -> bytes:
 
 
 class Proxy:
-    """The link from nodes that connect to `port` of 127.0.0.1 to the one that listens at `target`."""
+    """A TCP proxy for one link, which listens on `port` of 127.0.0.1 and forwards to the port `target`."""
 
     def __init__(self, port: int, target: int, rng: random.Random) -> None:
         self.forward = Flow(rng)
@@ -98,16 +105,16 @@ class Proxy:
         self._connections: set[trio.CancelScope] = set()
 
     async def run(self, *, task_status: trio.TaskStatus[list[trio.SocketListener]] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled; started when the port is open."""
+        """Serve connections until cancelled. Reports itself as started once the port is open."""
         await trio.serve_tcp(self._serve, self._port, host="127.0.0.1", task_status=task_status)
 
     @property
     def open(self) -> bool:
-        """Whether data passes both ways."""
+        """Whether data passes in both directions."""
         return not self._is_cut and self.forward.open and self.back.open
 
     def hold(self) -> None:
-        """Hold all data, both ways."""
+        """Hold back all data in both directions until `heal` is called."""
         self.forward.hold()
         self.back.hold()
 
@@ -118,13 +125,13 @@ class Proxy:
             scope.cancel()
 
     def heal(self) -> None:
-        """Make the link work again."""
+        """Remove all faults from the link."""
         self._is_cut = False
         self.forward.heal()
         self.back.heal()
 
     async def _serve(self, near: trio.SocketStream) -> None:
-        """One connection, until either end closes it or the link is cut."""
+        """Forward one connection until either side closes it or the link is cut."""
         damaged: list[Damaged] = []
         try:
             with trio.CancelScope() as scope:
@@ -141,7 +148,7 @@ class Proxy:
     async def _join(self, near: trio.SocketStream, damaged: list[Damaged], scope: trio.CancelScope) -> None:
         try:
             far = await trio.open_tcp_stream("127.0.0.1", self._target)
-        except OSError:  # the node is not running
+        except OSError:  # the target node is not running
             return
         try:
             async with trio.open_nursery() as nursery:
@@ -154,7 +161,10 @@ class Proxy:
 async def _pump(
     source: trio.SocketStream, sink: trio.SocketStream, flow: Flow, damaged: list[Damaged], scope: trio.CancelScope
 ) -> None:
-    """One direction of one connection. When the source ends, the connection ends once all earlier data has passed."""
+    """Forward data in one direction of a connection.
+
+    When the source closes, the connection is closed after all earlier data has been delivered.
+    """
     into, out_of = trio.open_memory_channel[tuple[float, bytes]](_PIECES_WAITING)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_receive, source, flow, into)
@@ -176,6 +186,7 @@ async def _receive(source: trio.SocketStream, flow: Flow, into: trio.MemorySendC
 
 
 def _reset(stream: trio.SocketStream) -> None:
-    """Close with a reset, so that the peer sees a failure and not a regular end (tcp(7), SO_LINGER)."""
+    """Close a socket with a TCP reset, so that the peer sees a failure instead of a normal close (SO_LINGER in
+    tcp(7))."""
     stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     stream.socket.close()

@@ -1,5 +1,8 @@
-"""Signs S3 requests (AWS Signature Version 4, headers) with low CPU use, because benchmarks share the machine with the
-cluster. Paths and queries must be encoded as they are sent, with parameters in order."""
+"""Signs S3 requests with AWS Signature Version 4 headers, using little CPU time because benchmarks share the machine
+with the cluster.
+
+Paths and queries must already be encoded as they will be sent, with the query parameters sorted.
+"""
 
 import hashlib
 import hmac
@@ -12,7 +15,7 @@ _UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
 
 
 class Signer:
-    """Signs requests for one key and one host."""
+    """Signs S3 requests with one access key, for one host."""
 
     def __init__(self, access_key: str, secret_key: str, host: str, *, now: Callable[[], float] = time.time) -> None:
         self._access_key = access_key
@@ -21,10 +24,11 @@ class Signer:
         self._now = now
 
     def headers(self, method: str, target: str, body: bytes | None = b"", more: str = "") -> str:
-        """The header lines that sign a request, each with its line end, without Host.
+        """Return the header lines that sign a request, each ending in CRLF. The Host header is not included.
 
-        The signature covers the body's SHA-256, as with most clients over HTTP, or no body if it is None. It also
-        covers `more`, the other header lines of the request, if their names begin with `x-amz-` or `x-trilith-`.
+        The signature covers the SHA-256 of `body`, as with most clients over HTTP. If `body` is None, the payload is
+        unsigned. `more` has the request's other header lines; those whose names begin with `x-amz-` or `x-trilith-` are
+        signed too.
         """
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(self._now()))
         payload = _UNSIGNED_PAYLOAD if body is None else hashlib.sha256(body).hexdigest()

@@ -1,4 +1,4 @@
-"""Graceful termination: SIGTERM cancels a run, so that it stops the processes it started."""
+"""Handles SIGTERM gracefully by cancelling the run, so that the run can stop the processes that it started."""
 
 import signal
 from collections.abc import Awaitable, Callable, Iterator
@@ -8,11 +8,11 @@ import trio
 
 
 class Terminated(Exception):
-    """This process got SIGTERM before the run was over."""
+    """Raised if this process receives SIGTERM before the run has finished."""
 
 
 async def unless_terminated[T](conduct: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of `conduct`, which SIGTERM cancels. Raises Terminated."""
+    """Run `conduct` and return its result. On SIGTERM, cancel it and raise Terminated."""
 
     async def cancel_on_sigterm() -> None:
         with trio.open_signal_receiver(signal.SIGTERM) as signals:
@@ -29,8 +29,11 @@ async def unless_terminated[T](conduct: Callable[[], Awaitable[T]]) -> T:
 
 @contextmanager
 def interrupted_once() -> Iterator[None]:
-    """For blocking code: Ctrl-C or SIGTERM raises KeyboardInterrupt, and additional signals cannot disturb the
-    cleanup."""
+    """Turn the first Ctrl-C or SIGTERM into KeyboardInterrupt, and ignore later signals so that they cannot disturb the
+    cleanup.
+
+    This is meant for blocking code.
+    """
 
     def interrupt(*_: object) -> None:
         for number in before:

@@ -1,4 +1,4 @@
-"""A webhook that needs little CPU, and that can be down or refuse events."""
+"""A lightweight webhook server for tests, which can simulate an outage or reject events."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,7 +14,7 @@ from chaos.harness.http_client import Connection
 
 @dataclass(slots=True)
 class Posted:
-    """A request, with lower-case names of headers."""
+    """An HTTP request that the webhook received. Header names are in lower case."""
 
     path: str = ""
     headers: dict[str, str] = field(default_factory=dict)
@@ -26,7 +26,10 @@ class Posted:
 
 
 class Webhook:
-    """Responds with the status that `respond` returns for a request. While `is_down`, it breaks each connection."""
+    """A webhook server that responds to each request with the status that `respond` returns.
+
+    While `is_down` is true, it closes each connection without responding.
+    """
 
     def __init__(self, respond: Callable[[Posted], int], host: str = "127.0.0.1") -> None:
         self._host = host
@@ -36,7 +39,7 @@ class Webhook:
         self.url = ""
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve at a free port until cancelled. Started when `url` is set."""
+        """Serve on a free port until cancelled. Reports itself as started once `url` is set."""
         listeners = await trio.open_tcp_listeners(0, host=self._host)
         self.url = f"http://{self._host}:{listeners[0].socket.getsockname()[1]}/events"
         task_status.started()
@@ -55,7 +58,7 @@ class Webhook:
 
 
 class _Requests:
-    """Callbacks of httptools."""
+    """Collects complete HTTP requests from the callbacks of the httptools parser."""
 
     def __init__(self) -> None:
         self.complete: list[Posted] = []
@@ -76,7 +79,8 @@ class _Requests:
 
 
 async def subscribe(operator: Connection, bucket: str, webhook: Webhook) -> None:
-    """Let a bucket send the events of new objects to a webhook, as a target with the bucket's name."""
+    """Configure a bucket to send its ObjectCreated events to a webhook, through a target that is named after the
+    bucket."""
     rule = {"id": "new", "target": bucket, "events": ["s3:ObjectCreated:*"]}
     for path, body in (("/targets", {"name": bucket, "url": webhook.url}), (f"/notifications/{bucket}", rule)):
         response = await operator.request("POST", path, body=msgspec.json.encode(body))

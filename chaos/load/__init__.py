@@ -1,1 +1,2 @@
-"""Workload, recorded history and linearizability check."""
+"""Client workloads that record their history, and the checks of that history for linearizability and
+serializability."""

@@ -1,8 +1,9 @@
-"""A bank in a bucket: clients move money between objects with transactions, and an auditor takes snapshots.
+"""A bank workload: clients move money between objects with transactions, while an auditor takes bucket snapshots.
 
-Each account is an object whose body has its balance and the number of the transfer that wrote it. One more object, the
-coin, is only ever renamed, and its key has that number. Every listing and every snapshot must show the same sum and
-one coin. All requests form a history for `chaos.load.serializability`.
+Each account is an object whose body contains its balance and the number of the transfer that wrote it. One additional
+object, the coin, is only ever renamed, and its key contains the number of the transfer that renamed it. Every listing
+and every snapshot must show the same total balance and exactly one coin. All requests are recorded as a history for
+`chaos.load.serializability`.
 """
 
 import hashlib
@@ -30,20 +31,23 @@ FIRST_BALANCE = 1000
 
 IN_CHUNKS = (*ACCOUNTS[::4], COIN)
 CHUNK_BYTES = 5000
-"""These objects are not inline (`limits.inline_bytes`), so a snapshot of them depends on garbage collection."""
+"""The size of the objects in `IN_CHUNKS`. They are too large to be stored inline (`limits.inline_bytes`), so their
+snapshots also test garbage collection."""
 
 SNAPSHOT_S = 1.0
 SNAPSHOTS_KEPT = 12
-"""The pause between two snapshots, and how many stay: most then outlast the horizon of the cluster."""
+"""The pause between two snapshots, and the number of snapshots that are kept. With these values, most snapshots live
+longer than the cluster's garbage collection delay."""
 
 PATIENCE_S = 300.0
-"""How long a request is repeated that must succeed at last."""
+"""How long to retry a request that must eventually succeed."""
 
 RETRY_S = 30.0
-"""How long a transaction is repeated under its idempotency key, whose result is kept for a minute."""
+"""How long to retry a transaction with the same idempotency key. The cluster keeps the result for that key for a
+minute."""
 
 _PAUSE_S = 0.05
-_READS_MAX = 12  # at once in a snapshot
+_READS_MAX = 12  # maximum number of concurrent reads from a snapshot
 _MIX = {"transfer": 0.8, "list": 0.1, "rename": 0.1}
 
 
@@ -68,7 +72,10 @@ class _Snapshot(NamedTuple):
 
 
 class Bank:
-    """The clients, and what they have seen. `counts` has the events by kind; `progress` gets each acknowledgement."""
+    """Runs the bank's clients and auditor, and records what they observe.
+
+    `counts` has the number of events of each kind. Each acknowledged write is reported to `progress`.
+    """
 
     def __init__(self, accesses: Sequence[Access], seed: int, progress: Progress) -> None:
         self.history: list[Transaction] = []
@@ -78,9 +85,9 @@ class Bank:
         self._progress = progress
         self._random = Random(f"{seed} bank")
         self._numbers = itertools.count(FIRST + 1)
-        self._contents: dict[str, _Content] = {}  # by ETag
+        self._contents: dict[str, _Content] = {}  # every content that a client has sent, by ETag
         self._snapshots: list[_Snapshot] = []
-        self._coin = FIRST  # the value that a client saw last
+        self._coin = FIRST  # the number in the coin's key, as last seen by any client
 
     async def open(self) -> None:
         """Create the bucket, the accounts and the coin."""
@@ -90,19 +97,21 @@ class Bank:
             await self._insist("PUT", _path(BUCKET, key, FIRST), content.body)
 
     async def run(self, clients: int, interval_s: float = 0.0) -> None:
-        """Run the clients and the auditor until cancelled; a client begins one operation in `interval_s` at most."""
+        """Run the clients and the auditor until cancelled. Each client starts at most one operation per
+        `interval_s`."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._audit)
             for _ in range(clients):
                 nursery.start_soon(self._client, interval_s)
 
     async def check(self) -> list[str]:
-        """After the faults: read the present and all snapshots once more. Returns all violations."""
+        """After the faults, read the bucket and all its snapshots once more, check the history, and return all
+        violations."""
         began = trio.current_time()
         if (values := await self._list_all(BUCKET)) is not None:
             self.history.append(Transaction("last listing", began, trio.current_time(), values))
             if found := contradiction(self.history):
-                self._violations.append(f"not strictly serializable: {found}")
+                self._violations.append(f"the history of transactions is not strictly serializable: {found}")
         for snapshot in self._snapshots:
             await self._read_again(snapshot)
         self.counts["unknown outcomes"] = sum(one.end is None for one in self.history)
@@ -134,7 +143,10 @@ class Bank:
                 connection.close_nowait()
 
     async def _transfer(self, connections: Sequence[Connection]) -> None:
-        """Move money between two accounts. Some transfers require a third to be unchanged, or rename the coin."""
+        """Move money between two random accounts in a transaction.
+
+        Some transfers also require a third account to be unchanged, or rename the coin.
+        """
         random, number = self._random, next(self._numbers)
         keys = random.sample(ACCOUNTS, random.randint(2, 3))
         read = [await self._get(random.choice(connections), key) for key in keys]
@@ -176,12 +188,13 @@ class Bank:
         self.history.append(write)
         response = await self._send(connection, method, target, body, headers)
         if response.status == 503 and b"OutcomeUnknown" not in response.body:
-            write.end, write.reads, write.writes = write.begin, {}, {}  # nobody may ever see its values
+            # The write certainly failed, so no read may ever return its values.
+            write.end, write.reads, write.writes = write.begin, {}, {}
         else:
             self._record(write, response)
 
     def _record(self, write: Transaction, response: Response) -> None:
-        """Record the response to a write, unless it leaves the outcome open."""
+        """Record the outcome of a write from its response. Does nothing for a 503, which leaves the outcome unknown."""
         if response.status == 503:
             return
         write.end = trio.current_time()
@@ -217,7 +230,7 @@ class Bank:
     # ---- the auditor
 
     async def _audit(self) -> None:
-        """Take snapshots and list them. Read each in full before it is removed."""
+        """Repeatedly take a snapshot and check its listing. Before deleting an old snapshot, read all its objects."""
         snapshots = f"{bucket_path(BUCKET)}/snapshots"
         for label in map(str, itertools.count()):
             await trio.sleep(SNAPSHOT_S)
@@ -239,17 +252,21 @@ class Bank:
                 await self._insist("DELETE", f"{snapshots}/{removed.label}", again=404)
 
     async def _read_again(self, snapshot: _Snapshot) -> None:
-        """List a snapshot once more, and read all its objects."""
+        """Check that a snapshot's listing is unchanged, and that its objects match the listing."""
         alias, limiter = snapshot.alias, trio.CapacityLimiter(_READS_MAX)
         if (values := await self._list_all(alias)) not in (None, snapshot.values):
-            self._violations.append(f"{alias} has changed from {snapshot.values} to {values}")
+            self._violations.append(
+                f"the content of the snapshot {alias} has changed from {snapshot.values} to {values}"
+            )
 
         async def read(key: str, value: int) -> None:
             async with limiter:
                 response = await self._insist("GET", _path(alias, key, value))
             content = self._known(f"GET {key} of {alias}", key, _etag(response.body))
             if content is not None and key != COIN and content.value != value:
-                self._violations.append(f"{alias} lists the value {value} of {key}, and returns {content}")
+                self._violations.append(
+                    f"the snapshot {alias} lists the value {value} for {key}, but a GET returns {content}"
+                )
 
         async with trio.open_nursery() as nursery:
             for key, value in (values or {}).items():
@@ -259,18 +276,25 @@ class Bank:
     async def _list_all(self, bucket: str) -> dict[str, int] | None:
         return self._balanced(bucket, await self._insist("GET", f"{bucket_path(bucket)}/objects"))
 
-    # ---- responses
+    # ---- checking responses and sending requests
 
     def _balanced(self, bucket: str, page: Response) -> dict[str, int] | None:
-        """The values in a listing, if it has all accounts, their first sum and one coin."""
+        """Check that a listing has all accounts, the initial total balance and exactly one coin, and return each key's
+        value number.
+
+        Otherwise records a violation and returns None.
+        """
         etags: Mapping[str, str] = {one["key"]: one["etag"] for one in _json(page).get("objects", ())}
         coins = sorted(etags.keys() - ACCOUNTS)
         if len(coins) != 1 or len(etags) != len(ACCOUNTS) + 1:
-            self._violations.append(f"{bucket} lists {len(etags)} objects, with the coins {coins}")
+            self._violations.append(
+                f"the listing of {bucket} should have all accounts and one coin, but has {len(etags)} objects, "
+                f"with the coins {coins}"
+            )
             return None
         contents = [one for key in ACCOUNTS if (one := self._known(f"LIST {bucket}", key, etags[key]))]
         if (total := sum(one.balance for one in contents)) != FIRST_BALANCE * len(ACCOUNTS):
-            self._violations.append(f"{bucket} has the sum {total}: {contents}")
+            self._violations.append(f"the accounts in {bucket} have the wrong total balance {total}: {contents}")
             return None
         return {one.key: one.value for one in contents} | {COIN: int(coins[0].removeprefix(f"{COIN}-"))}
 
@@ -284,7 +308,11 @@ class Bank:
     async def _send(
         self, connection: Connection, method: str, target: str, body: bytes = b"", headers: str = ""
     ) -> Response:
-        """The response. Every failure that a fault explains becomes a 503, which says if the outcome is unknown."""
+        """Send a request and return the response.
+
+        Every failure that an injected fault can explain is converted to a 503. Its body contains `OutcomeUnknown` if
+        the request may have taken effect.
+        """
         try:
             response = await connection.request(method, target, body=body, headers=headers)
         except ConnectionFailed as error:
@@ -295,7 +323,10 @@ class Bank:
         return Response(503, body=response.body)
 
     async def _insist(self, method: str, target: str, body: bytes = b"", again: int = 0) -> Response:
-        """Repeat a request until it gets a response. `again`: the status if an earlier attempt has succeeded."""
+        """Retry a request until its response is not a 503 or the timeout expires, and record a violation if it fails.
+
+        `again` is the status that counts as success on a retry, because it shows that an earlier attempt succeeded.
+        """
         deadline, is_repeated = trio.current_time() + PATIENCE_S, False
         while True:
             connection = Connection(self._random.choice(self._accesses))

@@ -1,6 +1,7 @@
-"""What each value of a key contains. ETags identify values, because no two bodies are equal, except for copies.
+"""Generates the object contents that the load writes, and tracks which contents each key was sent.
 
-A value's number is unique within its key. Bodies are made again when they are compared, so this takes little memory.
+An ETag identifies a value, because no two bodies are equal unless one is a copy. A value's number is unique within its
+key. Bodies are regenerated when they are compared, so little memory is needed.
 """
 
 import hashlib
@@ -8,20 +9,23 @@ import random
 import struct
 from dataclasses import dataclass
 
-_POOL = random.Random(20260101).randbytes(16 * 1024 * 1024)  # the same in every run
+_POOL = random.Random(20260101).randbytes(16 * 1024 * 1024)  # fixed seed, so the filler bytes are the same in every run
 _HEAD = struct.Struct(">16sQQ")  # digest of the key, body number, size
 
 
 @dataclass(frozen=True, slots=True)
 class Body:
-    """What determines all bytes of a body, which begins with it. No two bodies of a run have the same `number`."""
+    """The parameters from which all bytes of an object body are generated. The body's header encodes them.
+
+    No two bodies of a run have the same `number`.
+    """
 
     key: str
     number: int
     size: int
 
     def make(self) -> bytes:
-        """The bytes."""
+        """Generate the bytes of the body."""
         mark = hashlib.blake2b(self.key.encode(), digest_size=16).digest()
         head = _HEAD.pack(mark, self.number, self.size)
         offset = int.from_bytes(hashlib.blake2b(head, digest_size=4).digest()) % (len(_POOL) - 1)
@@ -33,7 +37,7 @@ class Body:
 
 
 def json_logs(rng: random.Random, size: int) -> bytes:
-    """Lines of JSON like the access log of a web service, cut to a size."""
+    """Return `size` bytes of JSON lines that resemble the access log of a web service."""
     text, time_ms = bytearray(), rng.randrange(10**12, 2 * 10**12)
     while len(text) < size:
         time_ms += rng.randrange(50)
@@ -49,7 +53,7 @@ def json_logs(rng: random.Random, size: int) -> bytes:
 
 
 class Contents:
-    """All values that were sent, by key and ETag."""
+    """A registry of all object contents that the clients have sent, by key and ETag."""
 
     def __init__(self) -> None:
         self._values: dict[str, dict[str, int]] = {}
@@ -57,34 +61,37 @@ class Contents:
         self._made = 0
 
     def new_body(self, key: str, size: int) -> Body:
-        """The body of a new value, which `add` must register before it can be read."""
+        """Return a new unique body for a key. Register it with `add` before any client can read it."""
         self._made += 1
         return Body(key, self._made, max(size, _HEAD.size))
 
     def add(self, key: str, etag: str, body: Body) -> int:
-        """Register that this key may get that body. Returns the number of the value."""
+        """Register that `body` may be written to `key`, and return the number of this value."""
         self._bodies[etag] = body
         return self.add_copy(key, etag)
 
     def add_copy(self, key: str, etag: str) -> int:
-        """The same with the body of another key."""
+        """Register that an already registered body may be copied to `key`, and return the number of this value."""
         values = self._values.setdefault(key, {})
         return values.setdefault(etag, len(values) + 1)
 
     def value(self, key: str, etag: str) -> int | None:
-        """The number of the value with this ETag, None if the key never got it."""
+        """Return the number of the key's value with this ETag, or None if that value was never sent to the key."""
         return self._values.get(key, {}).get(etag)
 
     def size(self, etag: str) -> int:
-        """The size of a registered body."""
+        """Return the size of the registered body with this ETag."""
         return self._bodies[etag].size
 
     def invalid(self, etag: str, data: bytes, first: int = 0, last: int | None = None) -> str | None:
-        """Why `data` is not the range from `first` to `last` (included) of the registered body, or None."""
+        """Compare `data` with the bytes `first` to `last` (inclusive) of a registered body.
+
+        Returns a description of the difference, or None if they are equal.
+        """
         expected = self._bodies[etag].make()[first : None if last is None else last + 1]
         if data == expected:
             return None
         if len(data) != len(expected):
-            return f"{len(data)} bytes instead of {len(expected)}"
+            return f"received {len(data)} bytes instead of {len(expected)}"
         wrong = next(at for at, (one, other) in enumerate(zip(data, expected, strict=True)) if one != other)
         return f"wrong bytes from offset {first + wrong} on"

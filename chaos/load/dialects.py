@@ -1,4 +1,4 @@
-"""The requests of a load on one bucket, in the native dialect and in S3."""
+"""Builds the load's requests to one bucket and parses the responses, for the REST API and for the S3 API."""
 
 import re
 from collections.abc import Sequence
@@ -19,14 +19,14 @@ _LATE_ERROR = re.compile(rb"<\?xml[^>]*>\s*<Error>\s*<Code>(\w+)")
 
 
 class Page(NamedTuple):
-    """A page of a listing, with the ETag of each key."""
+    """One page of an object listing, with the ETag of each key."""
 
     etags: dict[str, str]
     has_more: bool
 
 
 class Native:
-    """The REST API."""
+    """Builds requests and parses responses for the REST API."""
 
     def __init__(self, bucket: str) -> None:
         self._bucket = bucket
@@ -50,7 +50,8 @@ class Native:
         return f"{paths.part_path(self._bucket, upload_id, number)}?key={quote(key, safe='')}"
 
     def completion(self, key: str, upload_id: str, digests: Sequence[bytes]) -> tuple[str, bytes]:
-        """The path and the body that complete an upload whose parts have these MD5s."""
+        """Return the path and the body of the request that completes a multipart upload whose parts have the MD5s
+        `digests`."""
         return f"{paths.upload_path(self._bucket, upload_id)}?key={quote(key, safe='')}", b""
 
     def listing_path(self, prefix: str) -> str:
@@ -61,16 +62,17 @@ class Native:
         return Page({entry.key: entry.etag for entry in page.objects}, page.cursor is not None)
 
     def is_unmet(self, response: Response) -> bool:
-        """Whether a write was refused because of its condition."""
+        """Return whether a conditional write was refused because its precondition was false."""
         return response.status == 412
 
     def settled(self, response: Response) -> Response:
-        """The response with the status of its outcome."""
+        """Return the response with the status that reflects its final outcome. For the REST API, the response is
+        unchanged."""
         return response
 
 
 class S3(Native):
-    """Signed S3 requests."""
+    """Builds requests and parses responses for the S3 API."""
 
     @override
     def connection(self, access: Access) -> Connection:
@@ -120,7 +122,10 @@ class S3(Native):
 
     @override
     def settled(self, response: Response) -> Response:
-        """A slow copy or completion begins with 200, and may end in an error."""
+        """Return the response with the status that reflects its final outcome.
+
+        In S3, a slow copy or multipart completion responds with 200 first, and may then report an error in the body.
+        """
         if response.status == 200 and (error := _LATE_ERROR.match(response.body)):
             response.status = STATUS[error[1].decode()]
         return response

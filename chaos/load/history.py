@@ -1,8 +1,9 @@
-"""What clients sent to the store and what it returned: the input of the checker.
+"""The history of client requests and their results, which is the input of the linearizability checker.
 
-Each operation is on one key. A write has a value number, unique within its key; a read returns one (0: no object); a
-listing is a read of each key in its range. All times are of one monotonic clock. An operation without an end has an
-unknown outcome: it may have happened at any time after its begin, or never.
+Each operation affects one key. A write has a value number that is unique within its key, and a read returns such a
+number, or 0 if there is no object. A listing counts as a read of each key in its range. All times come from one
+monotonic clock. An operation without an end time has an unknown outcome: it may have taken effect at any time after it
+began, or never.
 """
 
 from collections import Counter
@@ -16,10 +17,11 @@ type Kind = Literal["put", "delete", "get", "refused"]
 
 @dataclass(slots=True, eq=False)
 class Operation:
-    """One request. `end` is None if the outcome is unknown.
+    """One client request in the history. `end` is None if the outcome is unknown.
 
-    A put with `expected` may only replace that value (ABSENT: it may only create the object). If the store responded
-    that the condition failed, the kind is `refused`: it saw another value than the expected one, and changed nothing.
+    A put with `expected` is conditional: it may only replace that value, or only create the object if `expected` is
+    ABSENT. If the store responded that the condition failed, the kind is `refused`. Such an operation observed a value
+    other than `expected`, and changed nothing.
     """
 
     kind: Kind
@@ -33,7 +35,8 @@ class Operation:
 
 @dataclass
 class History:
-    """All operations by key, violations that no order of operations can explain, and responses by kind."""
+    """The record of a run: all operations by key, the violations found without the linearizability checker, and the
+    number of responses of each kind."""
 
     operations: dict[str, list[Operation]] = field(default_factory=dict)
     violations: list[str] = field(default_factory=list)

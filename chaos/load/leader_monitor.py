@@ -1,8 +1,9 @@
-"""Polls all members for their leader: how long the cluster had one, and that no term ever had two.
+"""Polls all members to measure how long the cluster had a working leader, and to check that no term has two leaders.
 
-A leader counts while it can commit: while a majority, itself included, follows it over links that work both ways. It
-may take a while to notice that they do not, and still report itself as the leader. Times in which no majority could
-communicate both ways do not count at all, because nobody could have has_leader.
+A leader counts as working while it can commit, that is, while a majority including itself follows it over links that
+work in both directions. A leader may take a while to notice a broken link, and still report itself as the leader.
+Periods in which no majority could communicate in both directions are not counted at all, because no member could have
+been the leader.
 """
 
 from bisect import bisect_left, bisect_right
@@ -18,11 +19,11 @@ from metaraft.protocol.messages import MemberStatus
 POLL_S = 0.03
 
 type Connected = Callable[[str, str], bool]
-"""Whether two members can communicate both ways."""
+"""A function that returns whether two named members can communicate in both directions."""
 
 
 class LeaderMonitor:
-    """Polls all members. Two leaders in one term are a violation in the history."""
+    """Polls all members for their Raft role. Records a violation in the history if one term has two leaders."""
 
     def __init__(self, members: Members, history: History, connected: Connected) -> None:
         self._members = members
@@ -33,7 +34,7 @@ class LeaderMonitor:
         self._leaders: dict[int, int] = {}
 
     async def run(self) -> None:
-        """Poll until cancelled."""
+        """Poll the members and record whether there is a working leader, until cancelled."""
         names = tuple(self._members.names.values())
         while True:
             statuses = await self._members.statuses()
@@ -43,11 +44,14 @@ class LeaderMonitor:
             )
             for status in statuses:
                 if status.role == "leader" and self._leaders.setdefault(status.term, status.slot) != status.slot:
-                    self._history.violations.append(f"term {status.term} has two leaders")
+                    self._history.violations.append(f"Raft term {status.term} has two leaders")
             await trio.sleep(POLL_S)
 
     def times(self, start: float, stop: float) -> tuple[float, float]:
-        """Seconds with and without a leader between two moments. Each sample counts until the next one."""
+        """Return the seconds with and without a working leader between the times `start` and `stop`.
+
+        Each sample counts until the next sample.
+        """
         first, last = bisect_left(self._times, start), bisect_right(self._times, stop)
         sums = {True: 0.0, False: 0.0, None: 0.0}
         for place, (sampled, following) in enumerate(pairwise([*self._times[first:last], stop]), first):
@@ -56,7 +60,7 @@ class LeaderMonitor:
 
 
 def has_leader(statuses: Sequence[MemberStatus], connected: Connected, members: int) -> bool:
-    """Whether a member leads that a majority follows in its term and can communicate with."""
+    """Return whether there is a leader that a majority follows in its term and can communicate with."""
     return any(
         sum(
             (other.term, other.leader) == (leader.term, leader.slot)
@@ -70,5 +74,5 @@ def has_leader(statuses: Sequence[MemberStatus], connected: Connected, members: 
 
 
 def could_have_leader(names: Sequence[str], connected: Connected) -> bool:
-    """Whether any member can communicate with a majority, itself included."""
+    """Return whether any member can communicate with a majority, counting itself."""
     return any(1 + sum(connected(one, other) for other in names if other != one) > len(names) // 2 for one in names)

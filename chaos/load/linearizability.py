@@ -1,16 +1,18 @@
-"""Checks that a history of one register per key is linearizable: the search of Wing and Gong with Lowe's cache of
-states.
+"""Checks that the history of each key, treated as a register, is linearizable. Uses the search of Wing and Gong, with
+Lowe's cache of states.
 
-(J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993; G. Lowe: Testing for Linearizability, 2016.) An
-operation without an end may be placed anywhere after its begin, or nowhere. A search that exceeds its limit returns
-`undecided`, which callers count as a failure. Some shortcuts keep the search small without changing the result:
+Sources: J. Wing, C. Gong: Testing and Verifying Concurrent Objects, 1993; G. Lowe: Testing for Linearizability, 2016.
 
-* An operation that may come next, changes nothing and fits the current value (a get that returned it, a refusal because
-  of it) is placed at once.
-* A *blind* put has no end, no condition, and a value that nobody read or expected. Without refusals, blind puts are
-  omitted. With them, one may be the reason; but all are equivalent, so only the first of those that may come next is
-  tried.
-* Deletes without an end are all equivalent too.
+An operation with an unknown outcome may be placed anywhere after its start, or left out. A search that exceeds its
+limit returns `undecided`, which callers count as a failure. These shortcuts keep the search small without changing the
+result:
+
+* If a possible next operation changes nothing and agrees with the current value, it is placed immediately. Examples are
+  a get that returned this value, and a conditional write that was refused because of it.
+* A *blind* put has an unknown outcome, no condition, and a value that nobody read or expected. If the history has no
+  refused writes, blind puts are omitted. Otherwise a blind put may explain a refusal. All blind puts are equivalent, so
+  only the first possible one is tried.
+* Deletes with an unknown outcome are all equivalent too.
 """
 
 import math
@@ -23,11 +25,11 @@ from chaos.load.history import ABSENT, Operation
 type Verdict = Literal["linearizable", "violated", "undecided"]
 
 STATES_MAX = 500_000
-_BLIND = -1  # the value of each blind put
+_BLIND = -1  # placeholder value for unacknowledged puts whose value nobody observed
 
 
 def check_key(operations: Sequence[Operation], *, states_max: int = STATES_MAX) -> Verdict:
-    """Check all operations on one key, which had no object before the first."""
+    """Check whether the operations on one key are linearizable. The key is assumed to have no object at the start."""
     ordered = sorted(_relevant(operations), key=lambda operation: operation.begin)
     ends = [math.inf if operation.end is None else operation.end for operation in ordered]
     must = sum(1 << index for index, operation in enumerate(ordered) if operation.end is not None)
@@ -47,7 +49,10 @@ def check_key(operations: Sequence[Operation], *, states_max: int = STATES_MAX) 
 
 
 def _relevant(operations: Sequence[Operation]) -> list[Operation]:
-    """The operations without superfluous blind puts; the remaining ones get the value _BLIND."""
+    """Return the operations without the unacknowledged puts that cannot affect the result.
+
+    The remaining blind puts (see the module's docstring) get the value `_BLIND`.
+    """
     named = {operation.value for operation in operations if operation.kind == "get"}
     named |= {operation.expected for operation in operations if operation.expected is not None}
     refusals = any(operation.kind == "refused" for operation in operations)
@@ -62,7 +67,10 @@ def _relevant(operations: Sequence[Operation]) -> list[Operation]:
 
 
 def _next_states(ordered: Sequence[Operation], ends: Sequence[float], done: int, value: int) -> list[tuple[int, int]]:
-    """States after one more operation that may come first among those not placed yet."""
+    """Return the search states that result from placing each operation that may come next.
+
+    A state is a bit set of the placed operations (`done`) and the register's value.
+    """
     limit = math.inf
     candidates: list[int] = []
     for index, operation in enumerate(ordered):
@@ -73,7 +81,7 @@ def _next_states(ordered: Sequence[Operation], ends: Sequence[float], done: int,
         limit = min(limit, ends[index])
         candidates.append(index)
     found: list[tuple[int, int]] = []
-    reachable = {value}  # values that an operation without an end need not produce again
+    reachable = {value}  # skips unacknowledged writes that lead to one of these values again
     for index in candidates:
         operation = ordered[index]
         after = done | 1 << index

@@ -1,9 +1,9 @@
-"""A load of writers and readers that records each response.
+"""A workload of concurrent writers and readers that records each response in a history.
 
-All clients write, read and list the same keys. A key is replaced by a new one after `OPS_PER_KEY_MAX` operations, which
-keeps the checker's search small. Wrong or torn bytes are detected at once (`chaos.load.contents`), and the value number
-is checked later. Conditional writes expect the value seen last (If-Match), or no object (If-None-Match). A copy names
-the ETag of its source, so it reads one key and writes another.
+All clients write, read and list the same keys. A key is replaced by a new key after `OPS_PER_KEY_MAX` operations, which
+keeps the checker's search small. Wrong or torn bytes are detected immediately (`chaos.load.contents`), while the order
+of the values is checked after the run. A conditional write expects the last value seen (If-Match), or no object
+(If-None-Match). A copy requires the ETag of its source, so it counts as a read of one key and a write of another.
 """
 
 import hashlib
@@ -24,7 +24,7 @@ OPS_PER_KEY_MAX = 60
 _SIZES = {(40, 4096): 0.55, (4097, 65536): 0.25, (65537, 1_500_000): 0.15, (8_000_000, 9_500_000): 0.05}
 
 MIX: Mapping[str, float] = {"put": 0.33, "create": 0.07, "replace": 0.08, "get": 0.33, "list": 0.12, "delete": 0.07}
-"""The operations, with their shares."""
+"""The default workload: each kind of operation with its share of the requests."""
 
 FULL_MIX: Mapping[str, float] = {
     "put": 0.22,
@@ -37,33 +37,35 @@ FULL_MIX: Mapping[str, float] = {
     "list": 0.11,
     "delete": 0.07,
 }
-"""The same with copies, ranges and multipart uploads, whose parts have PART_BYTES."""
+"""A workload like `MIX` that also has copies, range reads, and multipart uploads with parts of `PART_BYTES`."""
 
 PART_BYTES = 128 * 1024
-"""The cluster must allow parts of this size (`limits.part_bytes_min`)."""
+"""The part size of the load's multipart uploads. The cluster must allow parts this small (`limits.part_bytes_min`)."""
 
 PARTS_MAX = 4
 
 UPLOAD_S_MAX = 15.0
-"""An upload that takes longer is given up."""
+"""The time after which a client abandons a multipart upload instead of completing it."""
 
-_GROUP = 8  # keys in one listing
-_PAUSE_S = 0.02  # after a response that allows a retry
-_READ_BACK_S = 60.0  # without a response for any key, after which the rest is not read
+_GROUP = 8  # number of keys that share a prefix and are listed together
+_PAUSE_S = 0.02  # pause after a retryable error
+_READ_BACK_S = 60.0  # the final read of all keys gives up after this long without any response
 
 
 async def next_tick(interval_s: float) -> None:
-    """Wait for the next multiple of an interval, if there is one. All clients wake together, so that their requests
-    overlap although the load is light."""
+    """Sleep until the next multiple of `interval_s`, or return immediately if it is 0.
+
+    All clients wake up together, so that their requests overlap even under light load.
+    """
     if interval_s:
         await trio.sleep(interval_s - trio.current_time() % interval_s)
 
 
 class Load:
-    """`clients` that each send one request after the other until cancelled, to any of the API processes.
+    """Runs `clients` concurrent clients, each of which sends one request at a time to a random API process.
 
-    `large`: some bodies have many blocks, and a few have several chunks. Otherwise nearly all work is the metadata's.
-    `dialect` has the form of the requests.
+    With `large`, some bodies have many blocks and a few have several chunks. Without it, nearly all the work is on the
+    metadata. `dialect` selects the REST API or the S3 API.
     """
 
     def __init__(
@@ -92,7 +94,7 @@ class Load:
         self._keys = [self._new_key() for _ in range(keys)]
         self._used: dict[str, int] = {}
         self._contents = Contents()
-        self._saw: dict[str, tuple[str, int]] = {}  # ETag and value that a client saw last
+        self._saw: dict[str, tuple[str, int]] = {}  # by key, the ETag and value number that a client saw last
         self._last_read = 0.0  # time at which `read_back` last read a key
 
     def _new_key(self) -> str:
@@ -103,7 +105,7 @@ class Load:
         return key
 
     async def run(self, interval_s: float = 0.0) -> None:
-        """Run all clients until cancelled; each begins one operation in `interval_s` at most."""
+        """Run all clients until cancelled. Each client starts at most one operation per `interval_s`."""
         async with trio.open_nursery() as nursery:
             for client in range(self._clients):
                 nursery.start_soon(self._client, client, interval_s)
@@ -143,7 +145,7 @@ class Load:
         return key
 
     def keys_in_use(self) -> list[str]:
-        """Keys that are currently written."""
+        """Return the keys that the clients are currently using."""
         return list(self._keys)
 
     # ---- writes
@@ -175,7 +177,10 @@ class Load:
         self._end_write(operation, "DELETE", response)
 
     async def _copy(self, connection: Connection, key: str, client: int) -> None:
-        """Copy the value seen last of another key. The response says whether that key still has it."""
+        """Copy a random other key to `key`, on the condition that the source still has the value seen last.
+
+        The response therefore also counts as a read of the source.
+        """
         source = self._random.choice(self._keys)
         if source == key or source not in self._saw:
             return
@@ -201,7 +206,8 @@ class Load:
             self.history.forget(read)
 
     async def _upload(self, connection: Connection, key: str, client: int) -> None:
-        """Write an object in parts, without a retry: an interrupted upload is left to garbage collection."""
+        """Write an object with a multipart upload, without retries. An interrupted upload is left for garbage
+        collection."""
         began = trio.current_time()
         size = self._random.randint(0, PARTS_MAX - 1) * PART_BYTES + self._random.randint(1, PART_BYTES)
         body = self._contents.new_body(key, size)
@@ -218,7 +224,7 @@ class Load:
             response = await self._send(connection, "PUT part", "PUT", path, piece)
             if response is None or not self._succeeded(response, f"PUT part {number} of {key}"):
                 return
-        if trio.current_time() > began + UPLOAD_S_MAX:  # it may be aborted as abandoned
+        if trio.current_time() > began + UPLOAD_S_MAX:  # the cluster may abort such an old upload as abandoned
             return
         value = self._contents.add(key, etag, body)
         operation = self.history.begin("put", key, value, trio.current_time(), client)
@@ -228,7 +234,7 @@ class Load:
             self._saw[key] = (etag, value)
 
     def _end_write(self, operation: Operation, what: str, response: Response | None) -> bool:
-        """Record the outcome of a write. True: it was acknowledged."""
+        """Record the outcome of a write in the history, and return whether the write was acknowledged."""
         if response is None:
             return False
         if response.status < 300:
@@ -238,7 +244,7 @@ class Load:
         if self._dialect.is_unmet(response) and operation.expected is not None:
             operation.kind, operation.end = "refused", trio.current_time()
         elif response.status not in (503, 507) or b"OutcomeUnknown" not in response.body:
-            self.history.forget(operation)  # the response rules out that it happened, and the checker relies on it
+            self.history.forget(operation)  # this response guarantees that the write had no effect
             self._succeeded(response, f"{what} {operation.key}")
         return False
 
@@ -257,7 +263,11 @@ class Load:
         headers: str = "",
         operation: Operation | None = None,
     ) -> Response | None:
-        """The response, counted as `what`; None if the connection failed. A write that was not sent is forgotten."""
+        """Send a request, count its outcome under the label `what`, and return the response, or None if the connection
+        failed.
+
+        If the request was never sent, `operation` is removed from the history.
+        """
         try:
             response = self._dialect.settled(await connection.request(method, path, body=body, headers=headers))
         except ConnectionFailed as error:
@@ -272,7 +282,7 @@ class Load:
         return response
 
     def _succeeded(self, response: Response, what: str) -> bool:
-        """Whether a request succeeded. Any refusal except for lack of nodes or space is a violation."""
+        """Return whether a request succeeded. Records a violation for any error other than 503 or 507."""
         if response.status >= 300 and response.status not in (503, 507):
             self.history.violations.append(f"{what}: {response.status} {response.body[:300]!r}")
         return response.status < 300
@@ -280,7 +290,7 @@ class Load:
     # ---- reads
 
     async def _get(self, connection: Connection, key: str, client: int, span: tuple[int, int] | None = None) -> None:
-        """Read an object, or the range from the first to the last byte of `span`."""
+        """Read an object, or its inclusive byte range `span`, and record the result in the history."""
         operation = self.history.begin("get", key, ABSENT, trio.current_time(), client)
         what, headers = "GET", ""
         if span is not None:
@@ -296,7 +306,8 @@ class Load:
                     self.history.violations.append(f"{what} {key}: {invalid}")
         else:
             self.history.forget(operation)
-            if response is not None and (span is None or response.status != 416):  # the object may be smaller by now
+            # 416 is allowed, because a smaller object may have replaced this one.
+            if response is not None and (span is None or response.status != 416):
                 self._succeeded(response, f"{what} {key}")
 
     async def _get_range(self, connection: Connection, key: str, client: int) -> None:
@@ -305,14 +316,14 @@ class Load:
         await self._get(connection, key, client, (first, self._random.randint(first, size)))
 
     async def _list(self, connection: Connection, key: str, client: int) -> None:
-        """Read the key and its neighbours with one listing."""
+        """List the group of keys that share a prefix with `key`, and record the listing as a read of each of them."""
         group = key[: key.rindex("/") + 1]
         now = trio.current_time()
         reads = [self.history.begin("get", each, ABSENT, now, client) for each in self._groups[group]]
         page = await self._page(connection, group)
         found = {} if page is None else page.etags
         if unknown := found.keys() - set(self._groups[group]):
-            self.history.violations.append(f"LIST {group}: {sorted(unknown)} were never written")
+            self.history.violations.append(f"LIST {group} returned keys that were never written: {sorted(unknown)}")
         for operation in reads:
             if page is None or (page.has_more and operation.key not in found):
                 self.history.forget(operation)  # no response, or the page ended before this key
@@ -326,14 +337,20 @@ class Load:
         return self._dialect.page(response.body)
 
     def record_listing(self, began: float, found: Mapping[str, str]) -> None:
-        """Add a listing of all objects, with their ETags, to the history: it was read since `began`, without writes."""
+        """Add a listing of all objects to the history, as a read of every key.
+
+        `found` maps keys to ETags. The listing started at the time `began`, and no write may have run concurrently.
+        """
         if unknown := found.keys() - self.history.operations.keys():
-            self.history.violations.append(f"LIST: {sorted(unknown)} were never written")
+            self.history.violations.append(f"LIST returned keys that were never written: {sorted(unknown)}")
         for key in list(self.history.operations):
             self._end_read(self.history.begin("get", key, ABSENT, began, -1), "LIST", found.get(key))
 
     async def record_read(self, key: str, client: int, etag_of: Awaitable[str | None]) -> bool:
-        """Add a read of a key by other means to the history. False: it raised TrilithError."""
+        """Await a read of a key that the caller performs, and add its result to the history.
+
+        `etag_of` yields the ETag, or None if there is no object. Returns False if it raises TrilithError.
+        """
         operation = self.history.begin("get", key, ABSENT, trio.current_time(), client)
         try:
             etag = await etag_of
@@ -344,17 +361,22 @@ class Load:
         return True
 
     def _end_read(self, operation: Operation, method: str, etag: str | None) -> bool:
-        """Record the value with this ETag (None: no object) as the result of a read. False: the key never got it."""
+        """Record `etag` as the result of a read, where None means that there is no object.
+
+        If that ETag was never written to the key, records a violation and returns False.
+        """
         value = ABSENT if etag is None else self._contents.value(operation.key, etag)
         if value is None:
             self.history.forget(operation)
-            self.history.violations.append(f"{method} {operation.key}: unknown ETag {etag}")
+            self.history.violations.append(
+                f"{method} {operation.key} returned the ETag {etag}, which was never written to this key"
+            )
             return False
         operation.value, operation.end = value, trio.current_time()
         return True
 
     async def read_back(self) -> None:
-        """Read every key once more, until it responds, to show that acknowledged writes are still there."""
+        """Read every key a final time, with retries, to check that all acknowledged writes still exist."""
         limiter = trio.CapacityLimiter(8)
         self._last_read = trio.current_time()
         async with trio.open_nursery() as nursery:
@@ -372,7 +394,7 @@ class Load:
                     break
                 await trio.sleep(0.1)
             else:
-                self.history.violations.append(f"GET {key}: no response after the faults had ended")
+                self.history.violations.append(f"GET {key} got no successful response after the faults had ended")
             connection.close_nowait()
 
 

@@ -1,4 +1,4 @@
-"""Reads of the native API for the checks after a run."""
+"""Reads through the REST API, for the checks after a run."""
 
 from typing import Any
 
@@ -11,7 +11,7 @@ from chaos.harness.http_client import Connection, ConnectionFailed
 
 
 async def list_objects(access: Access, bucket: str) -> list[ObjectEntry] | None:
-    """All objects of a bucket, or None if a request fails."""
+    """Return all objects of a bucket, or None if a request fails."""
     objects: list[ObjectEntry] = []
     query = ""
     while found := await get_json(access, f"{bucket_path(bucket)}/objects{query}"):
@@ -24,7 +24,7 @@ async def list_objects(access: Access, bucket: str) -> list[ObjectEntry] | None:
 
 
 async def get_json(access: Access, path: str) -> dict[str, Any] | None:
-    """A JSON response, or None if the request fails."""
+    """GET a path and return the decoded JSON response, or None if the request fails."""
     connection = Connection(access)
     try:
         response = await connection.request("GET", path)

@@ -1,8 +1,10 @@
-"""Times of acknowledged writes, from which the effect of a fault is measured.
+"""Records the times of acknowledged writes, to measure the outage that a fault causes.
 
-Two values, because one alone can hide a slow recovery. The *silence* lasts from the fault to the acknowledgement of a
-write that began after it; a write already in progress says nothing about the time after. The *gap* is the longest time
-without any acknowledgement from the fault until the next one, and shows a recovery that did not last.
+There are two measures, because either alone can hide a slow recovery:
+* The *silence* lasts from the fault until the acknowledgement of a write that began after the fault. A write that was
+  already in progress does not show that the cluster has recovered.
+* The *gap* is the longest time without any acknowledgement between one fault and the next. It reveals a recovery that
+  did not last.
 """
 
 import math
@@ -14,17 +16,17 @@ import trio
 
 
 class Progress:
-    """All acknowledged writes of a run, by their ends."""
+    """The start and end times of all acknowledged writes of a run, in the order of their acknowledgements."""
 
     def __init__(self) -> None:
         self._begins = array("d")
         self._ends = array("d")
-        self._newest = -math.inf  # when the latest of the acknowledged writes began
+        self._newest = -math.inf  # the latest start time of any acknowledged write
         self._changed = trio.Event()
 
     @property
     def acknowledged(self) -> int:
-        """Number of acknowledged writes."""
+        """The number of acknowledged writes so far."""
         return len(self._ends)
 
     def note(self, begin: float, end: float) -> None:
@@ -41,20 +43,24 @@ class Progress:
             await self._changed.wait()
 
     def gap(self, start: float, stop: float) -> float:
-        """The longest time without an acknowledgement between two moments."""
+        """Return the longest time without an acknowledged write between the times `start` and `stop`."""
         inside = self._ends[bisect_left(self._ends, start) : bisect_right(self._ends, stop)]
         edges = [start, *inside, stop]
         return max(later - earlier for earlier, later in pairwise(edges))
 
     def served(self, start: float, stop: float, slot_s: float = 0.25) -> float:
-        """The share of time slots between two moments in which a write was acknowledged."""
+        """Divide the time from `start` to `stop` into intervals of `slot_s`, and return the share of intervals with an
+        acknowledged write."""
         inside = self._ends[bisect_left(self._ends, start) : bisect_right(self._ends, stop)]
         slots = max(1, int((stop - start) / slot_s))
         return len({place for end in inside if (place := int((end - start) / slot_s)) < slots}) / slots
 
     def latency(self, start: float, stop: float, share: float) -> float | None:
-        """The quantile `share` of the latency of writes that began between two moments and are acknowledged by now, if
-        any."""
+        """Return the quantile `share` of the latencies of the acknowledged writes that began between `start` and
+        `stop`.
+
+        Returns None if there are no such writes.
+        """
         took = sorted(
             self._ends[place] - self._begins[place]
             for place in range(bisect_left(self._ends, start), len(self._ends))

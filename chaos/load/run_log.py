@@ -1,7 +1,7 @@
-"""The ledger of runs: one line of JSON for each, and sums over all of them.
+"""The ledger of fault injection runs: a file with one line of JSON per run, and summaries over these runs.
 
-A single run is short, but a claim such as "300 kills" needs many, on different days and commits. So each run appends
-its complete samples, because quantiles cannot be added; `sums` combines them.
+A single run is short, but a claim such as "300 kills" needs many runs, on different days and commits. Each run appends
+its complete samples, because quantiles cannot be added up. `sums` combines them.
 """
 
 import datetime
@@ -17,17 +17,19 @@ import msgspec
 from cluster.text import plural
 
 SILENCE = "silence_s"
-"""Sample name: seconds from each fault to the acknowledgement of a write that began after it."""
+"""The name of the sample that holds the seconds from each fault until the acknowledgement of a write that began after
+the fault."""
 
 GAP = "gap_s"
-"""Sample name: the longest time without an acknowledged write from each fault until the next one."""
+"""The name of the sample that holds the longest time without an acknowledged write between each fault and the next."""
 
 
 class Run(msgspec.Struct, kw_only=True):
-    """One run. `samples` are in the unit at the end of their name; `counts` are added up.
+    """The result of one fault injection run.
 
-    `busy` is the load average (loadavg(5)) at the start: results of a machine with other work are pessimistic. `commit`
-    is the commit of the source, if it is in a repository.
+    The name of each entry in `samples` ends in its unit. `counts` are event counters, which a summary adds up. `busy`
+    is the load average (loadavg(5)) at the start, because results from a busy machine are pessimistic. `commit` is the
+    Git commit of the source code, if it is in a repository.
     """
 
     date: str
@@ -51,7 +53,7 @@ class Run(msgspec.Struct, kw_only=True):
     samples: dict[str, list[float]] = {}
 
     def sample(self, name: str, value: float) -> None:
-        """Add a value to a sample, rounded to four decimal places."""
+        """Add a value to the named sample, rounded to four decimal places."""
         self.samples.setdefault(name, []).append(round(value, 4))
 
     def count(self, what: str, more: int = 1) -> int:
@@ -61,8 +63,11 @@ class Run(msgspec.Struct, kw_only=True):
 
 
 class Sample(msgspec.Struct, kw_only=True):
-    """Quantiles of one sample. `rare` is the 99th percentile and `worst` the maximum; for shares (`_share`), where low
-    values are bad, they are the first percentile and the minimum."""
+    """The quantiles of one sample.
+
+    `rare` is the 99th percentile, and `worst` is the maximum. For a sample whose name ends in `_share`, low values are
+    bad, so they are the first percentile and the minimum.
+    """
 
     count: int
     p50: float
@@ -71,7 +76,7 @@ class Sample(msgspec.Struct, kw_only=True):
 
 
 class Sum(msgspec.Struct, kw_only=True):
-    """The sum of all runs of one command with one target."""
+    """The summary of all runs that have the same command and target."""
 
     command: str
     target: str
@@ -90,7 +95,7 @@ _decode = msgspec.json.Decoder(Run).decode
 
 
 def begun(command: str, target: str, *, seed: int, clients: int) -> Run:
-    """The record of a run that begins now."""
+    """Return an empty result record for a run that starts now."""
     return Run(
         date=datetime.datetime.now(datetime.UTC).isoformat(timespec="seconds"),
         version=version("trilith"),
@@ -107,14 +112,15 @@ def begun(command: str, target: str, *, seed: int, clients: int) -> Run:
 def _commit() -> str:
     here = Path(__file__).resolve().parent
     try:
-        found = subprocess.run(["git", "rev-parse", "--short=12", "HEAD"], cwd=here, capture_output=True, check=False)  # noqa: S607 - the git in PATH
+        # Uses git from the PATH.
+        found = subprocess.run(["git", "rev-parse", "--short=12", "HEAD"], cwd=here, capture_output=True, check=False)  # noqa: S607
     except OSError:
         return ""
     return found.stdout.decode().strip() if found.returncode == 0 else ""
 
 
 def append(file: Path, run: Run) -> None:
-    """Add a run durably, because it may have taken an hour."""
+    """Append a run to the ledger file, and fsync the file, because the run may have taken an hour."""
     with file.open("ab") as ledger:
         ledger.write(msgspec.json.encode(run) + b"\n")
         ledger.flush()
@@ -122,7 +128,8 @@ def append(file: Path, run: Run) -> None:
 
 
 def load(file: Path) -> list[Run]:
-    """All runs in a file. Raises OSError, or ValueError with the number of an invalid line."""
+    """Return all runs in a ledger file. Raises OSError if it cannot be read, and ValueError with the line number if a
+    line is invalid."""
     found = []
     for number, line in enumerate(file.read_bytes().splitlines(), 1):
         try:
@@ -133,7 +140,7 @@ def load(file: Path) -> list[Run]:
 
 
 def sums(runs: Iterable[Run]) -> list[Sum]:
-    """One sum for each command and target, in the order of their first runs."""
+    """Return one summary for each combination of command and target, in order of first appearance."""
     groups = defaultdict[tuple[str, str], list[Run]](list)
     for run in runs:
         groups[run.command, run.target].append(run)
@@ -163,14 +170,14 @@ def _sum(runs: Sequence[Run]) -> Sum:
 
 
 def sample(name: str, values: Sequence[float]) -> Sample:
-    """Quantiles of at least one value."""
-    ordered = sorted(values, reverse=name.endswith("_share"))  # from good to bad
+    """Compute the quantiles of a sample. `values` must not be empty."""
+    ordered = sorted(values, reverse=name.endswith("_share"))  # sorted from best to worst
     at = [ordered[max(0, -(-len(ordered) * percent // 100) - 1)] for percent in (50, 99)]
     return Sample(count=len(ordered), p50=at[0], rare=at[1], worst=ordered[-1])
 
 
 def text(total: Sum) -> str:
-    """A sum in readable form."""
+    """Format a summary of runs as human-readable text."""
     faults = plural(total.faults, "fault")
     lines = [
         f"{total.command} {total.target}: {faults} in {plural(total.runs, 'run')} and {total.hours:.2f} h;"

@@ -1,12 +1,14 @@
-"""Checks that a history of transactions over several keys is strictly serializable: one order of all transactions
-explains what each has seen, and agrees with their times.
+"""Checks that a history of multi-key transactions is strictly serializable.
 
-The general problem is NP-complete. These histories are easier, because every write has a unique value and names the
-value that it replaces. So the order of each key's values is known, and the history is strictly serializable exactly if
-its graph of dependencies has no cycle (A. Adya: Weak Consistency, 1999; K. Kingsbury, P. Alvaro: Elle, 2020).
+That means that one total order of all transactions explains what each transaction read, and agrees with their start and
+end times.
 
-A transaction without a response has happened exactly if one that has happened saw one of its values. For that, a
-history must end with a read of all keys.
+The general problem is NP-complete. These histories are easier, because every write has a unique value and specifies the
+value that it replaces. The order of each key's values is therefore known, and the history is strictly serializable if
+and only if its dependency graph has no cycle (A. Adya: Weak Consistency, 1999; K. Kingsbury, P. Alvaro: Elle, 2020).
+
+A transaction without a response took effect if and only if another transaction that took effect read one of its values.
+For this rule to hold, a history must end with a read of all keys.
 """
 
 from bisect import bisect_left
@@ -16,18 +18,20 @@ from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
 FIRST = 0
-"""The value of each key before the history begins."""
+"""The value number that each key has before the history begins."""
 
 type Value = tuple[str, int]
-"""A key, and the number of one of its values."""
+"""A pair of a key and the number of one of its values."""
 
 
 @dataclass(slots=True, eq=False)
 class Transaction:
-    """One request, or a snapshot with all that was read from it. `end` is None if the outcome is unknown.
+    """One request in the history, or a snapshot together with everything that was read from it. `end` is None if the
+    outcome is unknown.
 
-    `reads` has the values that it returned or required, also for each key in `writes`. A transaction that was refused
-    has only `outdated`: the value of its false condition, which some client had seen before the transaction began.
+    `reads` has the values that the transaction returned or required, including one for each key in `writes`. A refused
+    transaction has only `outdated`, which is the value that its failed condition expected. Some client had seen that
+    value before the transaction began.
     """
 
     name: str
@@ -39,11 +43,11 @@ class Transaction:
 
 
 class _Impossible(Exception):
-    """No order explains the history. The message says why."""
+    """Raised if no serial order can explain the history. The message gives the reason."""
 
 
 def contradiction(history: Sequence[Transaction]) -> str | None:
-    """Why a history is not strictly serializable, or None if it is."""
+    """Return the reason why a history is not strictly serializable, or None if it is."""
     writers = {value: one for one in history for value in one.writes.items()}
     order: TopologicalSorter[Transaction | float] = TopologicalSorter()
     try:
@@ -55,15 +59,18 @@ def contradiction(history: Sequence[Transaction]) -> str | None:
         return str(error)
     except CycleError as error:
         cycle = [one for one in error.args[1][1:] if isinstance(one, Transaction)]
-        return f"each of these must precede the next, and the last must precede the first: {cycle}"
+        return (
+            "these transactions form a cycle, in which each must precede the next and the last must precede the "
+            f"first: {cycle}"
+        )
     return None
 
 
 def happened(history: Sequence[Transaction]) -> list[Transaction]:
-    """The transactions with a response, and those without one whose effects they show."""
+    """Return the transactions that got a response, and the unanswered transactions whose writes were observed."""
     unknown = {value: one for one in history if one.end is None for value in one.writes.items()}
     found = [one for one in history if one.end is not None]
-    for one in found:  # grows meanwhile
+    for one in found:  # also visits the transactions that this loop appends
         for value in one.reads.items():
             if (writer := unknown.get(value)) is not None:
                 found.append(writer)
@@ -75,29 +82,34 @@ def happened(history: Sequence[Transaction]) -> list[Transaction]:
 def _by_values(
     done: Sequence[Transaction], writers: Mapping[Value, Transaction]
 ) -> Iterator[tuple[Transaction, Transaction]]:
-    """Pairs of an earlier and a later transaction: a value is written, then read, then replaced, then outdated."""
+    """Yield the (earlier, later) pairs of transactions that follow from the values they read and wrote.
+
+    Each value is first written, then read, then replaced, and only then can a condition on it fail.
+    """
     replacers: dict[Value, Transaction] = {}
     for one in done:
         for key in one.writes:
             if (other := replacers.setdefault((key, one.reads[key]), one)) is not one:
-                raise _Impossible(f"both have replaced the same value of {key}: {[other, one]}")
+                raise _Impossible(f"two transactions replaced the same value of {key}: {[other, one]}")
     for one in done:
         for value in one.reads.items():
             if value in writers:
                 yield writers[value], one
             elif value[1] != FIRST:
-                raise _Impossible(f"{one} has seen the value {value}, which was refused or never sent")
+                raise _Impossible(f"{one} read the value {value}, whose write was refused or never sent")
             if replacers.get(value, one) is not one:
                 yield one, replacers[value]
         if one.outdated is not None:
             if one.outdated not in replacers:
-                raise _Impossible(f"{one} was refused, although its condition has remained true")
+                raise _Impossible(f"{one} was refused, although its condition was true the entire time")
             yield replacers[one.outdated], one
 
 
 def _by_times(done: Sequence[Transaction]) -> Iterator[tuple[Transaction | float, Transaction | float]]:
-    """Pairs that put a transaction before all that began after its end. They lead through a chain of the times of all
-    ends, so their number is linear."""
+    """Yield (earlier, later) pairs that order each transaction before all transactions that began after it ended.
+
+    The pairs go through a chain of all end times, so their number is linear in the number of transactions.
+    """
     ends = sorted({one.end for one in done if one.end is not None})
     yield from pairwise(ends)
     for one in done:

@@ -1,4 +1,4 @@
-"""Checks the history of a load for contradictions and lost writes."""
+"""Checks the recorded history of a load for linearizability violations and lost writes."""
 
 from collections.abc import Sequence
 
@@ -8,7 +8,11 @@ from chaos.load.load import Load
 
 
 def find_violations(load: Load) -> list[str]:
-    """All violations: keys whose operations no order explains, with these operations, or whose check did not finish."""
+    """Return all violations of a load.
+
+    These are the violations recorded during the run, and each key whose history is not linearizable or could not be
+    decided, with its operations.
+    """
     found = list(load.history.violations)
     for key, operations in load.history.operations.items():
         verdict = check_key(operations)
@@ -18,10 +22,10 @@ def find_violations(load: Load) -> list[str]:
 
 
 def lost(load: Load) -> int:
-    """Number of keys that do not have the last acknowledged write at the end.
+    """Return the number of keys whose last acknowledged write was lost.
 
-    Only keys whose last write is certain count: it began after all others had ended. Any other loss contradicts the
-    history, and `find_violations` finds it.
+    A key is counted only if its last write is unambiguous, which means that it began after all other writes had ended.
+    Any other loss makes the history non-linearizable, so `find_violations` reports it.
     """
     return sum(_is_lost(operations) for operations in load.history.operations.values())
 

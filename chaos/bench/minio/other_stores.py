@@ -95,7 +95,7 @@ def _running(
     environ = {"PATH": os.environ["PATH"], "HOME": str(folder), "RUST_LOG": "warn"}
     with (
         (folder / "server.log").open("w") as log,
-        # Trusted arguments.
+        # The benchmark builds this command line itself, so its arguments are trusted.
         subprocess.Popen(line, env=environ, cwd=folder, stdout=log, stderr=log) as process,  # noqa: S603
     ):
         try:

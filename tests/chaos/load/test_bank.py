@@ -18,7 +18,7 @@ from chaos.load.bank import BUCKET, Bank
 from chaos.load.recovery_time import Progress
 
 DEFECTS = {
-    "keeps a refused half": "has the sum",
+    "keeps a refused half": "have the wrong total balance",
     "forgets an acknowledged transaction": "not strictly serializable",
     "ignores checks": "not strictly serializable",
     "forgets an idempotency key": "not strictly serializable",

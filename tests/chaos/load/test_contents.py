@@ -16,7 +16,7 @@ def test_a_body_is_identified_by_its_etag_and_any_change_is_found() -> None:
     changed = data[:900] + bytes([data[900] ^ 1]) + data[901:]
     assert contents.invalid("e1", changed) == "wrong bytes from offset 900 on"
     assert contents.invalid("e1", changed[800:1000], 800, 999) == "wrong bytes from offset 900 on"
-    assert contents.invalid("e1", data[:-1]) == "4999 bytes instead of 5000"
+    assert contents.invalid("e1", data[:-1]) == "received 4999 bytes instead of 5000"
 
 
 def test_a_copy_has_the_bytes_of_its_source_and_a_value_of_its_own_key() -> None:
