@@ -1,8 +1,8 @@
 """Compares the versions of a key at the source with its versions in this cluster. Does no I/O.
 
 After an import, a key has the source's versions in the source's order. An import never replaces or deletes a version
-that it did not create. It owns only the versions that its record lists as copies (`copied`). The record identifies
-versions by strings called marks.
+that it did not create. It owns only the versions that the import record lists as copies (`copied`). The record
+identifies each version by a string, its record id.
 
 The record may be missing, for example on another host. A version then counts as a copy if it has the id, date, size and
 ETag of a version at the source. Copies made by earlier releases have new ids and dates, and are recognized by their
@@ -23,25 +23,25 @@ not show. The margin also covers clock skew.
 
 
 def mark_of_source(version: Version) -> str:
-    """Return the mark of a version at the source: the string that identifies it in the record. The mark changes
-    whenever the version changes, except for its tags."""
+    """Return the string that identifies a source version in the import record. It changes whenever the version changes,
+    except for its tags."""
     etag = version.etag if version.listed_etag is None else version.listed_etag
     return f"{version.version_id} {etag} {version.modified}"
 
 
 def version_id_in(mark: str) -> str:
-    """Return the version id from a mark, the string that identifies a version in the record."""
+    """Extract the version id from the string that identifies a version in the import record."""
     return mark.partition(" ")[0]
 
 
 def mark_of_copy(version_id: str, etag: str) -> str:
-    """Return the mark of a copy in this cluster: the string that identifies it in the record."""
+    """Return the string that identifies a copied version in the import record."""
     return f"{version_id} {etag}"
 
 
 def mark_of_losses(copy: str) -> str:
-    """Return the name of the record entry that lists the features that a copy lacks, one per line. `copy` is the copy's
-    mark."""
+    """Return the name of the import record's entry that lists the features that a copy lacks, one per line. `copy` is
+    the copy's record id."""
     return f" lost {copy}"
 
 
@@ -52,7 +52,8 @@ class Difference:
     * `stale` lists earlier copies of versions that the source has deleted, or now has at another position.
     * `foreign` lists the versions that the import did not create.
     * `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be stored.
-    * `found` lists the copies that are not in the record, as pairs of the copy's mark and the source's mark.
+    * `found` lists the copies that are not yet in the import record, as pairs of the copy's and the source's record
+      ids.
     """
 
     missing: Versions = ()
@@ -65,8 +66,8 @@ class Difference:
 def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, versioned: bool) -> Difference:
     """Compare the versions of one key in both stores, and return what the import must do.
 
-    `copied` maps the marks of recorded copies to the marks of their sources. `versioned` means that the source's bucket
-    has or had versioning.
+    `copied` maps the record ids of known copies to the record ids of their sources. `versioned` means that the source's
+    bucket has or had versioning.
     """
     if not target:
         return Difference(source)

@@ -114,7 +114,7 @@ class Inventory(Scratch):
         """List the versions of a key again, update the inventory, and return them. `seen` has the versions from the
         earlier listing.
 
-        Each version is confirmed with HEAD, unless it is immutable and its mark is in `copied`. Raises Corrupt
+        Each version is confirmed with HEAD, unless it is immutable and its record id is in `copied`. Raises Corrupt
         (BadListing) if HEAD does not find a version that the source still lists.
         """
         listed = tuple(one for one in self._list_key(client, key) if not one.damage) or seen
@@ -353,8 +353,8 @@ def _line(version: Version) -> str:
 
 
 def _corrected(listed: Version, shown: Version) -> Version:
-    """Return a listed version with the ETag and size from a HEAD request. If the version came from a listing, its mark
-    in the record stays the same."""
+    """Return a listed version with the ETag and size from a HEAD request. The ETag from the listing is kept in
+    `listed_etag`, so that the version's id in the import record stays the same."""
     if listed.version_id == UNLISTED:
         return shown
     if not listed.modified:

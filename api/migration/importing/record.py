@@ -81,8 +81,8 @@ class Record(Tables):
             os.close(self._lock_descriptor)
 
     def copies(self, bucket: str, key: str) -> dict[str, str]:
-        """Return the recorded copies of a key, as a map from each copy's mark to its source's mark. The map also has
-        the `mark_of_losses` entries."""
+        """Return the recorded copies of a key, as a map from each copy's record id to its source's record id. The map
+        also has the entries that list lost features (`mark_of_losses`)."""
         query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
         return dict(self.execute(query, bucket, key))
 
@@ -115,8 +115,8 @@ class Record(Tables):
         self.add_all(bucket, [(key, copy, source) for copy, source in copies])
 
     def add_all(self, bucket: str, copies: Iterable[tuple[str, str, str]]) -> None:
-        """Record several copies in one commit. Each entry consists of the key, the copy's mark and the source's
-        mark."""
+        """Record several copies in one commit. Each entry consists of the object key, the copy's record id and the
+        source's record id."""
         with self._using() as database, database:
             database.execute("BEGIN")
             database.executemany(
@@ -124,7 +124,7 @@ class Record(Tables):
             )
 
     def remove(self, bucket: str, key: str, copy: str, source: str) -> None:
-        """Remove the entry of a copy that was replaced or deleted. A new copy with the same mark has a different
+        """Remove the entry of a copy that was replaced or deleted. A new copy with the same record id has a different
         source, so its entry is kept."""
         statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
         self.execute(statement, bucket, key, copy, source)

@@ -347,8 +347,8 @@ class Transfer:
     def _upload(self, parts: list[_Part], first: Response, source: str, originals: list[_Part]) -> Copied:
         """Copy the object with a multipart upload of `parts`, and verify the result.
 
-        `first` is the open response for the first part. The upload is recorded under the mark `source`. `originals` are
-        the object's parts at the source, as far as they are known.
+        `first` is the open response for the first part. The upload is stored in the import record under the id
+        `source`. `originals` are the object's parts at the source, as far as they are known.
         """
         headers, lost = self._description(first)
         upload, stored = self._open_upload(headers | (self._checksum.upload_headers if self._checksum else {}), source)
@@ -464,8 +464,8 @@ class Transfer:
             raise self._mismatch(f"its parts do not match its ETag {self.version.etag}")
 
     def _abort(self, source: str) -> None:
-        """Close the source's open response, and abort the upload that is recorded under the mark `source`, if there is
-        one."""
+        """Close the source's open response, and abort the upload that the import record stores under the id `source`,
+        if there is one."""
         self.stores.source.close()
         if (upload := self.record.upload(self.bucket, self.version.key, source)) is not None:
             self.record.set_upload(self.bucket, self.version.key, source, None)

@@ -1,1 +1,1 @@
-"""Replaces a MinIO server: reads its command line, its drives and its users, and copies them into a cluster."""
+"""Replaces a MinIO server: accepts its command line, reads its drives and users, and copies them into a cluster."""

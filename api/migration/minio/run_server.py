@@ -1,7 +1,8 @@
-"""Runs `trilith server`: translates the arguments and variables of `minio server`, and then runs the host.
+"""Runs `trilith server`: translates the arguments and environment variables of `minio server`, and then runs the host.
 
-Each folder has one disk, the configuration and the keys. In a new cluster, the first three folders get a member each.
-An additional folder at a later start is taken while the server runs (`api.host.admin.reshape`).
+Each folder contains one disk, the configuration and the keys. In a new cluster, the first three folders each get a
+metadata member. A folder that is added at a later start is taken into use while the server runs
+(`api.host.admin.reshape`).
 """
 
 import os
@@ -59,12 +60,15 @@ from cluster.ports import EarlyPort, is_loopback, parse_listen
 
 _BLANK = Config(format=1, cluster_id="")
 _BITNAMI = Path("/bitnami/minio")
-"""Services that were written for Bitnami's image have no command, and mount their volume here or at `data` below."""
+"""The data directory of Bitnami's MinIO image. Services written for that image specify no command, and mount their
+volume at this path or at its subfolder `data`."""
 
 
 def run_server(arguments: Arguments) -> None:
-    """Run a server until a signal. If its folders have the data of MinIO, take that data over first. Raises Refused
-    before anything is written if an argument or a variable cannot be obeyed."""
+    """Run a server until it receives a signal. If its folders contain MinIO's data, take that data over first.
+
+    Raises Refused, before anything is written, if an argument or a variable cannot be applied.
+    """
     _exit_at_sigterm()
     environment = dict(os.environ)
     variables = Variables(environment | ({"MINIO_INTERFACE": arguments.interface} if arguments.interface else {}))
@@ -85,7 +89,7 @@ def run_server(arguments: Arguments) -> None:
     create = partial(_create, spec, key or settings.WELL_KNOWN_KEY, **_coding(parity, len(paths), spec.copies))
     if for_takeover is not None:
         _take_over(spec, given, for_takeover, certificate, create)
-    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # this signal asks for a restart, and no role runs yet
+    signal.signal(signal.SIGUSR2, signal.SIG_IGN)  # ignore restart requests until the host's processes run
     with closing(EarlyPort(spec.listen or "", spec.port or 0)) as early, open_folders(spec, create) as folders:
         config = load(folders.base / FILE_NAME)
         refuse_less_parity(min(parity, folders.drives // 2), config.copies, config.coded)
@@ -101,7 +105,8 @@ def run_server(arguments: Arguments) -> None:
         empty, others = foreign_folders(config, working)
         for hidden in (found for one in working if config.takeover for found in hidden_clusters(outer_folder(one))):
             say(
-                f"warning: the objects of the cluster in {hidden} are not served; `trilith server {hidden}` serves them"
+                f"warning: {hidden} contains a separate cluster, whose objects this server does not serve; "
+                f"run `trilith server {hidden}` to serve them"
             )
         others = [one for one in others if certs_dir is None or one != certs_dir.resolve()]
         _warn(config, others, grows=folders.needs_reshape and folders.layout.follows(config))
@@ -123,12 +128,12 @@ def _server_file(option: str | None, variables: Variables) -> ServerFile:
 
 def _root_key_in(file: ServerFile) -> Credentials | None:
     key = Credentials(file.user, file.password)
-    return checked_root_key(key, "the file of --config") if file.user or file.password else None
+    return checked_root_key(key, "the --config file") if file.user or file.password else None
 
 
 def _folder_words(words: Sequence[str], variables: Variables) -> Sequence[str]:
-    """The words that name the folders. A variable wins over the arguments, as in MinIO, unless the folders in the
-    arguments have a cluster already."""
+    """Return the arguments that specify the folders. An environment variable overrides the command line, as in MinIO,
+    unless the folders on the command line already contain a cluster."""
     names = ("ARGS", "VOLUMES", "ENDPOINTS")
     if words and (not any(map(variables.endings, names)) or has_data(words)):
         return words
@@ -136,8 +141,11 @@ def _folder_words(words: Sequence[str], variables: Variables) -> Sequence[str]:
 
 
 def _certificate(folder: Path | None, variables: Variables) -> tuple[str, str] | None:
-    """The files of the certificate and its key, if any. MINIO_SCHEME and MINIO_CERTS_DIR come from Bitnami's image.
-    Raises Refused (BadKeys) if a needed file is missing."""
+    """Return the paths of the TLS certificate and its key, or None.
+
+    MINIO_SCHEME and MINIO_CERTS_DIR are variables of Bitnami's image. Raises Refused (BadKeys) if a required file is
+    missing.
+    """
     needs_tls = variables.text("SCHEME").lower() == "https"
     found = settings.find_certificate(folder)
     if needs_tls and not (found := found or settings.find_certificate(Path(variables.text("CERTS_DIR") or "/certs"))):
@@ -148,7 +156,8 @@ def _certificate(folder: Path | None, variables: Variables) -> tuple[str, str] |
 
 
 def _steps(variables: Variables) -> list[Step]:
-    """The work that the variables ask for once the cluster runs. Raises Refused (BadConfig) for an invalid value."""
+    """Return the setup steps that the environment variables request, to run once the cluster is up. Raises Refused
+    (BadConfig) for an invalid value."""
     steps: list[Step] = [partial(store_targets, given_targets(variables))]
     if master_key := variables.secret("KMS_SECRET_KEY") or docker_secret("kms_master_key"):
         name, is_named, _ = master_key.partition(":")
@@ -161,13 +170,15 @@ def _steps(variables: Variables) -> list[Step]:
 
 
 def _coding(parity: int, folders: int, copies: int | None) -> dict[str, Any]:
-    """The coding of a new cluster, unless it is too small for one or the owner has asked for copies."""
+    """Return the erasure coding setting for a new cluster. The result is empty if there are too few folders, or if the
+    user has requested a number of copies."""
     default = default_for(folders, parity)
     return {"coded": default} if "+" in default and not copies else {}
 
 
 def _note_layout(config: Config, folders: FolderSet, copies: int | None) -> None:
-    """Store the size of a server that has no layout yet, and that the owner has chosen `copies`."""
+    """Store the server's drive layout if none is stored yet, and record that the user has chosen `copies`
+    explicitly."""
     layout = folders.layout if folders.layout.drives else assumed_layout(config, folders.drives)
     if (layout := replace(layout, automatic=()) if copies == config.copies else layout) != folders.layout:
         with suppress(OSError):  # a server must also start on a full drive
@@ -175,8 +186,8 @@ def _note_layout(config: Config, folders: FolderSet, copies: int | None) -> None
 
 
 def _with_secrets(variables: Variables, key: Credentials | None) -> dict[str, str]:
-    """MinIO's variables with the contents of their secret files. Call this while the process still has root's
-    permissions."""
+    """Return MinIO's environment variables, with the secrets read from their files. Call this while the process still
+    has root's permissions."""
     root = key or settings.WELL_KNOWN_KEY
     secrets = {"ROOT_USER": root.access_key, "ROOT_PASSWORD": root.secret_key, "ACCESS_KEY": "", "SECRET_KEY": ""}
     return variables.with_secrets(secrets | {"KMS_SECRET_KEY": variables.secret("KMS_SECRET_KEY")})
@@ -189,12 +200,12 @@ def _take_over(
     certificate: tuple[str, str] | None,
     create: Callable[..., None],
 ) -> None:
-    """Run a `Takeover` in a fork. Exits unless it succeeds."""
-    from api.migration.minio.takeover.child import forked  # other servers would keep it in memory
+    """Run the takeover of MinIO's data in a forked child process. Exits unless the takeover succeeds."""
+    from api.migration.minio.takeover.child import forked  # imported late to save memory in other servers
 
     def take_over() -> None:
-        # SQLite reads both variables at its import.
-        # Long listings go to the drive, because a container's /tmp may be read-only.
+        # Set both variables before SQLite is imported, because it reads them only then. Long listings are stored on the
+        # data drive, because a container's /tmp may be read-only.
         os.environ.setdefault("SQLITE_TMPDIR", str(spec.folder))
         os.environ.setdefault("TMPDIR", "/tmp" if os.access("/tmp", os.W_OK) else "/dev/shm")  # noqa: S108
         from api.migration.minio.takeover.steps import Takeover
@@ -207,7 +218,8 @@ def _take_over(
 
 
 def _exit_at_sigterm() -> None:
-    """The first process of a container ignores SIGTERM unless it has a handler. The supervisor sets its own later."""
+    """Install a handler that exits on SIGTERM. The first process of a container ignores SIGTERM unless it has a
+    handler. The supervisor later installs its own."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
 
 
@@ -216,7 +228,8 @@ def _default_folder() -> str:
 
 
 def _with_ports(variables: Variables, address: str | None, console: str | None) -> HostSpec:
-    """A spec that has both ports, and no folders yet. Raises Refused (BadAddress) if an address is not valid."""
+    """Return a `HostSpec` with the addresses of the object port and the operator port, but no folders yet. Raises
+    Refused (BadAddress) if an address is invalid."""
 
     def parse(text: str) -> tuple[str, int]:
         return parse_listen(f"[::]:{port}" if (port := text.removeprefix(":")).isdigit() else text)
@@ -231,25 +244,29 @@ def _with_ports(variables: Variables, address: str | None, console: str | None) 
 
 
 def _behind_public_ports(config: Config, spec: HostSpec) -> HostSpec:
-    """Keep plain HTTP on loopback for each port that the cluster serves with its certificate, as on the other hosts."""
+    """Restrict plain HTTP to the loopback address for each port that the cluster serves publicly with its own
+    certificate, as the other hosts do."""
 
     def private(listen: str | None) -> str:
         return listen if listen and is_loopback(listen) else "127.0.0.1"
 
     if not config.s3.public_listen or any(api.tls_cert for api in config.api):
         return spec
-    if config.s3.public_operator:  # in place of a free port, use the stored one, which the other hosts have too
+    if config.s3.public_operator:  # use the stored port, which the other hosts also use, instead of a random port
         spec = replace(spec, admin_listen=private(spec.admin_listen), admin_port=spec.admin_port or None)
     return replace(spec, listen=private(spec.listen))
 
 
 def _create(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -> None:
-    """Create the cluster. The addresses are not stored, so `trilith up` serves it on loopback only."""
+    """Create a new cluster in the folders. The listen addresses are not stored, so `trilith up` would serve the cluster
+    only on loopback."""
     folders = [one.path for one in found.folders]
     if any(one.scan.nodes for one in found.folders) and not (folders[0] / DRAFT_NAME).exists():
-        advice = f"Mount all drives, and give all folders. If that file is lost, run {found.recovery()}"
-        raise Refused("FolderNotEmpty", f"the folders have data of a cluster, but none has its {FILE_NAME}. {advice}")
-    if "takeover" not in fields:  # a drive of MinIO may have been too slow for the check for a takeover
+        advice = f"Mount all drives, and specify all folders. If that file is lost, run {found.recovery()}"
+        raise Refused(
+            "FolderNotEmpty", f"the folders contain data of a cluster, but none of them has its {FILE_NAME}. {advice}"
+        )
+    if "takeover" not in fields:  # check again, because a slow MinIO drive may have been missed earlier
         refuse_minio_data(folders)
     fields.setdefault("limits", settings.first_limits(len(folders)))
     stored = replace(spec, listen=None, admin_listen=None, admin_port=spec.admin_port or None, insecure_listen=False)
@@ -257,19 +274,23 @@ def _create(spec: HostSpec, key: Credentials, found: FolderSet, **fields: Any) -
 
 
 def _separate_members(config: Config, folders: Sequence[Path]) -> Config:
-    from api.host.member_dirs import separate_members  # a server with one folder would keep it in memory
+    from api.host.member_dirs import separate_members  # imported late to save memory with a single folder
 
     try:
         return separate_members(config, folders)
     except (Refused, OSError) as error:
-        say(f"warning: two members share a folder, so the server cannot do without that one: {error}")
+        say(
+            "warning: two metadata members share a folder and could not be separated, "
+            f"so the server will not survive the loss of that folder: {error}"
+        )
         return config
 
 
 def _follow_variables(config: Config, variables: Variables, values: dict[str, Any]) -> Config:
-    """Store the `values` of the variables, unless other hosts share the settings. Raises Refused (BadConfig).
+    """Store the settings in `values`, which come from environment variables, unless other hosts share the settings.
 
-    A variable may complete or override the keys of `mc admin config`. Their other settings stay as they are.
+    A variable may extend or override a setting made with `mc admin config`. The other settings made that way are
+    unchanged. Raises Refused (BadConfig) if a variable is invalid or cannot be applied.
     """
     unused, stored = variables.unused, {}
     if keys := read_stored(config):
@@ -284,20 +305,29 @@ def _follow_variables(config: Config, variables: Variables, values: dict[str, An
         return settings.store_settings(config, values, stored)
     wanted = change_settings(config, values, write=False)
     if differing := [name for name in values if setting_value(wanted, name) != setting_value(config, name)]:
-        text = f"all hosts share their settings, so only `trilith settings set` changes {', '.join(differing)}"
+        text = (
+            f"all hosts share their settings, so {', '.join(differing)} can only be changed with `trilith settings set`"
+        )
         if any(name in PROTECTING and setting_value(config, name) == setting_value(_BLANK, name) for name in differing):
-            raise Refused("BadConfig", f"a variable cannot be obeyed: {text}. Start without the variable to run that")
+            raise Refused(
+                "BadConfig",
+                f"an environment variable cannot be applied: {text}. Start the server without the variable, "
+                "and then run that command",
+            )
         say(text)
     return config
 
 
 def _warn(config: Config, ignored: Sequence[Path], *, grows: bool) -> None:
     if read_credentials(config.path(config.identity.credentials)).secret_key == settings.WELL_KNOWN_KEY.secret_key:
-        say("warning: everybody knows the default root key; set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD")
+        say(
+            "warning: the server uses the default root key, which everybody knows; "
+            "set MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
+        )
     if config.copies == 1 and not config.coded and not grows:
         say("this cluster keeps one copy of each object, so the loss of a drive loses data")
     if ignored:
         say(
-            f"these folders are not served: {', '.join(map(str, ignored))}. Only an empty folder with a valid name "
-            "becomes a bucket; `trilith sync FOLDER s3://BUCKET` uploads files"
+            f"the files in these folders are not served: {', '.join(map(str, ignored))}. A folder becomes a bucket "
+            "only if it is empty and has a valid bucket name; to upload files, run `trilith sync FOLDER s3://BUCKET`"
         )

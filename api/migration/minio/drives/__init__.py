@@ -1,1 +1,2 @@
-"""Reads the folders of a stopped MinIO, and never writes to them. docs/internals/minio-format.md has the format."""
+"""Reads the folders of a stopped MinIO server. Only `removal.py` writes to them. docs/internals/minio-format.md
+describes the format."""

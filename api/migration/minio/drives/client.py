@@ -1,4 +1,4 @@
-"""Answers the import's requests from MinIO's drives, as MinIO would."""
+"""Serves the import's S3 requests directly from MinIO's drives, with the responses that MinIO would send."""
 
 import os
 import re
@@ -32,12 +32,14 @@ _TIME_OF_RULES = re.compile(rb"<ExpiryUpdatedAt>[^<]*</ExpiryUpdatedAt>")
 
 
 def source_of(volume: Volume, listings: Listings | None = None) -> SourceStore:
-    """A volume as the source of an import. Its name does not depend on where the drives are mounted."""
+    """Return an import source that reads MinIO's drives. The source's name does not depend on where the drives are
+    mounted."""
     return SourceStore(f"MinIO {volume.layout.deployment_id}", lambda: DriveClient(volume, listings))
 
 
 class DriveClient(DirectClient):
-    """The client of one thread. It remembers the last key and version, because their requests come in a row."""
+    """Serves the S3 requests of one import thread from MinIO's drives. It caches the last key and version, because the
+    requests for them arrive consecutively."""
 
     is_minio = True
 
@@ -53,7 +55,8 @@ class DriveClient(DirectClient):
         return iter(self._volume.buckets())
 
     def versions(self, bucket: str, prefix: str) -> Iterator[Version]:
-        """The versions of one key or of all keys. It reads each plain file that has no ETag."""
+        """Yield the versions of the key `prefix`, or of all keys. A file in the `fs` layout that has no stored ETag is
+        read to compute its MD5."""
         if self._listings and not prefix:
             for one in self._listings.get(bucket):
                 is_whole = one.etag or one.marker or one.damage
@@ -65,7 +68,11 @@ class DriveClient(DirectClient):
                 yield self._listed(bucket, key.name, stored)
 
     def call(self, method: str, path: str, **options: Any) -> Answer:
-        """Answer a GET or HEAD. Raises a `refused_answer`, Refused (CannotRead) and Corrupt (Unreadable)."""
+        """Handle a GET or HEAD request.
+
+        Raises the error from `refused_answer` in place of an S3 error response, Refused (CannotRead) if this process
+        cannot read MinIO's files, and Corrupt (Unreadable) if the data is damaged.
+        """
         query, (bucket, _, key) = options.get("query") or {}, unquote(path[1:]).partition("/")
         if path == _QUOTA_PATH:
             return self._setting(query["bucket"], QUOTA)
@@ -82,14 +89,16 @@ class DriveClient(DirectClient):
         return b"".join([_drive(folder).read_at(path, at, size) for folder, path, at, size in plain.spans])
 
     def allows_every_origin(self) -> bool:
-        """Whether MinIO's setting `cors_allow_origin` has its default. False also if that cannot be read."""
+        """Return whether MinIO's setting `cors_allow_origin` allows every origin, as it does by default. Return False
+        if the setting cannot be read."""
         try:
             return "*" in (self._volume.cors_origins() or ["*"])
         except Corrupt:
             return False
 
     def read_differently(self, bucket: str, version: Version, /) -> bool:
-        """Check the shards of a version more strictly, if that can change the result."""
+        """Switch to a stricter check of a version's shards. Return False if a stricter check cannot change the
+        result."""
         return self._reading(bucket, version.key, version.version_id).check_more()
 
     def _listed_again(self, bucket: str, version: Version) -> list[Version]:
@@ -125,7 +134,7 @@ class DriveClient(DirectClient):
 
 
 class _Reading:
-    """The requests for one version."""
+    """Serves the GET and HEAD requests for one version on MinIO's drives."""
 
     def __init__(self, found: Object) -> None:
         self.object = found
@@ -142,8 +151,11 @@ class _Reading:
 
     @property
     def _may_be_opaque(self) -> bool:
-        """Whether the ETag may differ from the content's MD5. `minio --no-compat` writes random ETags that look like
-        the ETags of multipart uploads, or like a UUID. Only the hashes of the shards can verify such a version."""
+        """Whether the ETag may be something other than the content's MD5.
+
+        `minio --no-compat` writes random ETags that look like multipart ETags or like a UUID. Only the hashes of the
+        shards can verify such a version.
+        """
         may_be_random = "-" in self._etag or _RANDOM_UUID.fullmatch(self._etag) is not None
         return self.object.stored.coding is not None and (may_be_random or not self.object.has_md5)
 
@@ -177,7 +189,8 @@ class _Reading:
         return headers
 
     def _range(self, start: int, stop: int) -> Iterator[bytes]:
-        """Compressed content cannot be read from the middle, so each range continues after the previous range."""
+        """Yield the content from `start` up to `stop`. Compressed content does not allow seeking, so the read continues
+        from the end of the previous range if possible."""
         if self._cursor is None or self._cursor.position > start:
             self._cursor = Cursor(self.object.content(self._check))
         try:

@@ -1,10 +1,13 @@
-"""The keys in the layouts `xl` and `xl-single`, in which the drives of a set vote on each version.
+"""Reads keys in MinIO's layouts `xl` and `xl-single`, in which the drives of an erasure set vote on each version.
 
-* A version counts if as many drives agree on it as it has data shards. A delete marker needs half of the set.
-* MinIO acknowledges a write after more than half of a set has it. So a version on fewer drives is a leftover if half of
-  the set is known to lack it. In every other case, and after a tie, the version is damaged.
-* A drive is not known to lack a version while it is missing, unreadable or being healed, or lacks the whole bucket.
-* Several pools may have versions of one key. Of two versions with the same id, the newer one counts.
+* A version is valid if at least as many drives agree on it as it has data shards. A delete marker needs half of the
+  set.
+* MinIO acknowledges a write once more than half of a set has stored it. So a version on fewer drives is a leftover of
+  an unacknowledged write if half of the set definitely lacks it. In every other case, and after a tie, the version is
+  damaged.
+* A drive does not count as lacking a version while it is missing, unreadable or being healed, or lacks the entire
+  bucket.
+* Several pools may have versions of the same key. If two versions have the same id, the newer one wins.
 """
 
 import contextlib
@@ -22,32 +25,34 @@ from cluster.errors import Corrupt
 
 _META, _OLD_META, _SLASH = "xl.meta", "xl.json", "__XLDIR__"
 
-_LEFTOVERS = "versions that most drives lack"
-_STRAYS = "files that belong to no object"
+_LEFTOVERS = "leftover versions that most drives lack"
+_STRAYS = "stray files that belong to no object"
 
 
 class CodedDrives:
-    """All sets of all pools. Thread-safe."""
+    """Reads keys from all erasure sets of all pools of a MinIO deployment. Thread-safe."""
 
     def __init__(self, layout: Layout) -> None:
         self._sets = [_Set(folders, layout) for folders in layout.sets]
 
     def folders(self) -> dict[str, bool]:
-        """The folders at the top; False for a leftover of a deleted bucket. Raises Corrupt (Unreadable)."""
-        return dict(sorted(folder for one in self._sets for folder in one.folders()))  # True in any set wins
+        """Return the top-level folders, each mapped to False if it is only a leftover of a deleted bucket. Raises
+        Corrupt (Unreadable) if too many drives cannot be listed."""
+        return dict(sorted(folder for one in self._sets for folder in one.folders()))  # True from any erasure set wins
 
     def key(self, bucket: str, name: str) -> StoredKey:
-        """One key, which has no versions if it does not exist."""
+        """Read one key. The result has no versions if the key does not exist."""
         return _merged(name, [one.key(_path_of(bucket, name)) for one in self._sets])
 
     def paths(self, bucket: str, key: StoredKey) -> tuple[list[str], list[str]]:
-        """The files and the data folders of a key on each drive. Its folder may also have other keys."""
+        """Return the paths of a key's metadata files and data folders, relative to each drive. The key's own folder is
+        not included, because it may contain other keys."""
         path, versions = _path_of(bucket, key.name), key.versions
         in_folders = {one.data_folder for one in versions if any(shard.offset is None for shard in one.shards)} - {""}
         return [f"{path}/{_META}"], [f"{path}/{name}" for name in sorted(in_folders)]
 
     def keys(self, bucket: str) -> Iterator[StoredKey]:
-        """All keys below a folder. Raises Refused (CannotRecord)."""
+        """Yield all keys below a folder. Raises Refused (CannotRecord) if a temporary file cannot be written."""
         return walk(bucket, partial(self._visit, len(bucket) + 1))
 
     def _visit(self, start: int, path: str) -> Generator[StoredKey, None, Iterable[str]]:
@@ -83,16 +88,18 @@ def _merged(name: str, of_sets: list[StoredKey]) -> StoredKey:
 
 
 def _is_deleted(version: StoredVersion) -> bool:
-    """Whether MinIO keeps a deleted version only until it has also deleted it in a remote tier or a replica."""
+    """Return whether a version is deleted, and MinIO keeps it only until the deletion reaches a remote tier or a
+    replication target."""
     return "free-version" in version.internal or bool(version.internal.get("purgestatus"))
 
 
 type _Votes = list[tuple[StoredVersion, list[Shard]]]
-"""The different states of one version id, each with the shards of the drives that have this state."""
+"""The distinct states that the drives have for one version id, each with the shards of the drives that have this
+state."""
 
 
 class _Set:
-    """The drives that have the shards of the same keys."""
+    """One erasure set of MinIO: the group of drives that store the shards of the same keys."""
 
     def __init__(self, folders: Sequence[Path | None], layout: Layout) -> None:
         self.present = {Drive(folder): place for place, folder in enumerate(folders) if folder is not None}
@@ -100,7 +107,7 @@ class _Set:
         self._size = len(folders)
 
     def is_blind(self, faults: int) -> bool:
-        """Whether an acknowledged write may be invisible if this many additional drives cannot be read."""
+        """Return whether an acknowledged write could be missed if `faults` additional drives are unreadable."""
         return 2 * (len(self._complete) - faults) < self._size
 
     def folders(self) -> Iterator[tuple[str, bool]]:
@@ -109,14 +116,15 @@ class _Set:
             with contextlib.suppress(OSError):
                 listed[drive] = {entry.name for entry in drive.entries("") if not entry.is_file()}
         if self.is_blind(len(unlisted := [str(drive.folder) for drive in self.present if drive not in listed])):
-            raise Corrupt("Unreadable", f"{', '.join(unlisted)} cannot be listed")
+            raise Corrupt("Unreadable", f"cannot list MinIO's drives {', '.join(unlisted)}")
         for name in set[str]().union(*listed.values()):
             lacking = sum(name not in listed[drive] for drive in self._complete if drive in listed)
             is_leftover = self._is_leftover(sum(name in names for names in listed.values()), lacking)
             yield name, not is_leftover or bool(self.key(f"{SYSTEM}/buckets/{name}/.metadata.bin").versions)
 
     def key(self, path: str) -> StoredKey:
-        """The versions in a folder. The key's name is left empty."""
+        """Read the versions of the key in the folder `path` from all drives of the set. The name in the result is
+        empty."""
         votes: dict[str, _Votes] = {}
         faults: dict[Drive, str] = {}
         for drive, place in self.present.items():
@@ -136,7 +144,8 @@ class _Set:
         return StoredKey("", versions, _LEFTOVERS if len(versions) < len(votes) or (faults and not votes) else "")
 
     def _decide(self, path: str, states: _Votes, faults: dict[Drive, str]) -> StoredVersion | None:
-        """The version that the drives agree on; None for a leftover."""
+        """Return the version that enough drives agree on, or else a version flagged as damaged. Return None for a
+        leftover of an unacknowledged write."""
         (version, agreeing), *others = sorted(states, key=lambda state: -len(state[1]))
         needed = version.coding.data if version.coding else -(-self._size // 2)
         is_tie = bool(others) and len(others[0][1]) == len(agreeing)
@@ -146,8 +155,8 @@ class _Set:
         holders = [shard.drive for _, shards in states for shard in shards]
         if self._is_leftover(len(holders), self._lacking(path, [*holders, *faults])):
             return None
-        reason = f"{len(agreeing)} of {self._size} drives agree on it, and "
-        reason += "as many have another state" if is_tie else f"it needs {needed}"
+        reason = f"only {len(agreeing)} of {self._size} drives agree on this version, and "
+        reason += "equally many drives have different metadata" if is_tie else f"at least {needed} must agree"
         return replace(version, damage=reason + "".join(f" ({fault})" for fault in [*faults.values()][:1]))
 
     def _lacking(self, path: str, others: Iterable[Drive]) -> int:
@@ -158,13 +167,14 @@ class _Set:
 
 
 def _content(version: StoredVersion) -> object:
-    """The fields that identify the content. They stay equal on a drive that has only missed a change of tags or
-    locks."""
+    """Return the fields that identify a version's content. They are still equal on a drive that has missed only a
+    change of tags or locks."""
     return version.modified_ns, version.data_folder, version.parts, version.coding
 
 
 def _read(drive: Drive, place: int, path: str) -> Iterator[tuple[StoredVersion, Shard]]:
-    """The versions on one drive, each id once. Raises OSError, also for a damaged file."""
+    """Yield the versions of a key on one drive, each version id once. Raises OSError if the metadata file is unreadable
+    or damaged."""
     try:
         with drive.open(meta := f"{path}/{_META}") as file:
             entries = xl_meta.parse(file, place)
@@ -172,7 +182,9 @@ def _read(drive: Drive, place: int, path: str) -> Iterator[tuple[StoredVersion, 
         raise OSError(0, error.message, drive.folder / path / _META) from error
     except ABSENT:
         with contextlib.suppress(*ABSENT), drive.open(f"{path}/{_OLD_META}") as file:
-            raise OSError(0, "it has the format of releases before July 2020", file.name) from None
+            raise OSError(
+                0, "the file has the unsupported format of MinIO releases before July 2020", file.name
+            ) from None
         return
     seen = set()
     for version, number, offset in entries:
@@ -182,7 +194,8 @@ def _read(drive: Drive, place: int, path: str) -> Iterator[tuple[StoredVersion, 
 
 
 class _Listing:
-    """One folder on the drives of a set. The attributes are complete after `folders` has been read."""
+    """The listing of one folder across the drives of an erasure set. The attributes are complete only after `folders`
+    has been fully iterated."""
 
     def __init__(self, drives: _Set, path: str) -> None:
         self.drives, self._path = drives, path
@@ -191,7 +204,8 @@ class _Listing:
         self.faults: list[str] = []
 
     def folders(self) -> Iterator[str]:
-        """The subfolders on each drive. Links are among them, so that the attempt to list a link names it."""
+        """Yield the subfolders on each drive. Symbolic links are included, so that the later attempt to list a link
+        reports it."""
         for drive in self.drives.present:
             try:
                 for entry in drive.entries(self._path):

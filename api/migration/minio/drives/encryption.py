@@ -1,7 +1,7 @@
-"""Decrypts what MinIO has encrypted with the key in MINIO_KMS_SECRET_KEY. Pure.
+"""Decrypts data that MinIO has encrypted with the key in MINIO_KMS_SECRET_KEY. Does no I/O.
 
-That key seals a data key, which seals an object's key, which encrypts the content in the format DARE 2.0. All functions
-raise ValueError, whose message never has a secret.
+That master key encrypts a data key, which encrypts an object's key, which encrypts the content in the format DARE 2.0.
+All functions raise ValueError if decryption fails. The message never contains a secret.
 """
 
 import hmac
@@ -22,13 +22,14 @@ from cluster.errors import UNDECODABLE
 PACKAGE_BYTES, PACKAGE_OVERHEAD = 65536, 32
 
 SSE = "server-side-encryption-"
-"""The beginning of the internal entries about encryption."""
+"""The name prefix of MinIO's internal metadata entries about encryption."""
 
 _SEAL = b"DAREv2-HMAC-SHA256"
 _AES = "AES-256-GCM"
 _ESCAPES = {code: f"\\u{code:04x}" for code in (*range(32), *b"<>&", 0x2028, 0x2029)}
 _ESCAPES |= {ord(character): json.dumps(character)[1:-1] for character in '"\\\n\r\t'}
-"""How MinIO writes the JSON that is the associated data of a sealed key."""
+"""The character escapes of MinIO's JSON encoder. They must match exactly, because that JSON is the associated data of
+an encrypted key."""
 
 
 class _SealedKey(msgspec.Struct):
@@ -46,22 +47,23 @@ class _FileHead(msgspec.Struct):
 
 
 class MasterKey:
-    """The value of MINIO_KMS_SECRET_KEY, which may be empty."""
+    """MinIO's master key, parsed from MINIO_KMS_SECRET_KEY. The variable may be empty."""
 
     def __init__(self, text: str) -> None:
         self.name, _, encoded = text.partition(":")
         self._key = b64decode(encoded)
         if text and len(self._key) != 32:
-            raise ValueError("the key does not have 32 bytes")
+            raise ValueError("the master key is not 32 bytes long")
 
     def object_key(self, bucket: str, key: str, internal: Mapping[str, bytes]) -> bytes:
-        """The key of an object with these internal entries."""
+        """Decrypt and return the encryption key of an object, given MinIO's internal metadata entries for the
+        object."""
 
         def entry(name: str) -> bytes:
             return b64decode(internal.get(SSE + name, b""))
 
         if (algorithm := internal.get(f"{SSE}seal-algorithm", b"")) != _SEAL:
-            raise ValueError(f"its key is sealed in the unknown format {algorithm[:40]!r}")
+            raise ValueError(f"the object's encryption key is sealed with the unknown algorithm {algorithm[:40]!r}")
         path = f"{bucket}/{key}".rstrip("/")
         context = {bucket: path} | _json(entry("context") or b"{}", dict[str, str])
         name = internal.get(f"{SSE}s3-kms-key-id", b"").decode()
@@ -70,7 +72,7 @@ class MasterKey:
         return unseal(data_key, entry("iv") + mode + _SEAL + path.encode(), sealed or entry("s3-sealed-key"))
 
     def decrypt_file(self, bucket: str, key: str, raw: bytes) -> bytes:
-        """The content of one of MinIO's own files."""
+        """Decrypt one of MinIO's own configuration files, and return its content."""
         end = 5 + int.from_bytes(raw[1:5], "little")
         head = _json(raw[5:end], _FileHead)
         data_key = self._data_key(head.keyid, head.kmskey, {bucket: f"{bucket}/{key}"})
@@ -78,7 +80,7 @@ class MasterKey:
         try:
             return convert_pieces(aead, head.nonce, raw[end:], seals=False)
         except InvalidTag:
-            raise ValueError("its encrypted content is damaged") from None
+            raise ValueError("the file's encrypted content is damaged") from None
 
     def _data_key(self, name: str, raw: bytes, context: Mapping[str, str]) -> bytes:
         lack = f"it is encrypted with the key {name[:80]!r}, and MINIO_KMS_SECRET_KEY "
@@ -92,47 +94,50 @@ class MasterKey:
         try:
             return aead.decrypt(found.nonce, found.sealed, f"{{{associated}}}".encode())
         except InvalidTag:
-            raise ValueError(lack + "has another key") from None
+            raise ValueError(lack + "contains a different key") from None
 
 
 def derive(key: bytes, purpose: bytes) -> bytes:
-    """The key for a purpose."""
+    """Derive a subkey for the given purpose, with HMAC-SHA256."""
     return hmac.digest(key, purpose, "sha256")
 
 
 def unseal(key: bytes, purpose: bytes, sealed: bytes) -> bytes:
-    """A small value that is encrypted with the key for a purpose."""
+    """Decrypt a small value with the subkey that is derived from `key` for `purpose`."""
     if not sealed:
-        raise ValueError("a sealed value is missing")
+        raise ValueError("an encrypted key or value is missing from the metadata")
     return b"".join(decrypt(derive(key, purpose), [sealed]))
 
 
 def decrypt(key: bytes, pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """The content of a stream of DARE 2.0, package by package. Each package is verified before it is yielded."""
+    """Decrypt a DARE 2.0 stream, and yield its content package by package. Each package is authenticated before it is
+    yielded."""
     ciphers: dict[bytes, AESGCM | ChaCha20Poly1305] = {b"\x20\0": AESGCM(key), b"\x20\1": ChaCha20Poly1305(key)}
     packages = frames(pieces, lambda head: int.from_bytes(head[2:], "little") + 1 + PACKAGE_OVERHEAD)
     is_last = True
     for number, package in enumerate(packages):
         if (aead := ciphers.get(package[:2])) is None:
-            raise ValueError(f"an encrypted package has the unknown format {package[:2].hex()}")
+            raise ValueError(f"a package of the encrypted data has the unknown format {package[:2].hex()}")
         nonce = package[4:12] + (int.from_bytes(package[12:16], "little") ^ number).to_bytes(4, "little")
         is_last = bool(package[4] & 0x80)
         try:
             yield aead.decrypt(nonce, package[16:], package[:4])
         except InvalidTag:
-            raise ValueError("an encrypted package does not match its tag") from None
+            raise ValueError(
+                "a package of the encrypted data failed authentication, so it is damaged or the key is wrong"
+            ) from None
     if not is_last:
-        raise ValueError("the last encrypted package is missing")
+        raise ValueError("the encrypted data is truncated: its last package is missing")
 
 
 def _is_aes(algorithm: str) -> bool:
     if algorithm not in (_AES, f"{_AES}-HMAC-SHA-256", "ChaCha20Poly1305", "ChaCha20-Poly1305"):
-        raise ValueError(f"it has the unknown cipher {algorithm[:40]!r}")
+        raise ValueError(f"the data is encrypted with the unknown cipher {algorithm[:40]!r}")
     return algorithm.startswith(_AES)
 
 
 def _hchacha20(key: bytes, iv: bytes) -> bytes:
-    """HChaCha20 is the first and the last row of a block of ChaCha20, before the initial state is added."""
+    """Compute HChaCha20, which is the first and last row of a ChaCha20 block before the initial state is added."""
     block = Cipher(algorithms.ChaCha20(key, iv), None).encryptor().update(bytes(64))
     sums, initial = struct.unpack("<8I", block[:16] + block[48:]), struct.unpack("<8I", b"expand 32-byte k" + iv)
     return struct.pack("<8I", *((total - added) % 2**32 for total, added in zip(sums, initial, strict=True)))
@@ -146,4 +151,4 @@ def _json[T](raw: bytes, shape: type[T]) -> T:
     try:
         return msgspec.json.decode(raw, type=shape)
     except UNDECODABLE:
-        raise ValueError("the description of its encryption is damaged") from None
+        raise ValueError("the encryption metadata is damaged") from None

@@ -1,4 +1,5 @@
-"""All reading of MinIO's files. It follows no link below a drive, and opens only regular files."""
+"""Low-level read access to MinIO's files. It never follows symbolic links inside a drive, and opens only regular
+files."""
 
 import contextlib
 import errno
@@ -20,17 +21,18 @@ SYSTEM = ".minio.sys"
 _NOT_MINIOS = (INNER_NAME, "lost+found")
 
 ABSENT = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
-"""The errors that mean that a drive does not have a file. After any other OSError, that is unknown."""
+"""The errors that prove that a drive does not have a file. After any other OSError, the file may still exist."""
 
 NAMES_IN_MEMORY = 1000
-"""The names of a larger folder wait in a temporary file."""
+"""The maximum number of directory entries that are sorted in memory. A larger folder is sorted in a temporary file."""
 
 KEY_BYTES_MAX = 1024
-"""As in S3. This also limits the nesting of folders."""
+"""The maximum length of an object key, as in S3. This also limits how deeply folders can be nested."""
 
 
 class Drive:
-    """One of MinIO's folders. Paths are relative to it. Thread-safe. The methods raise OSError."""
+    """Read access to one of MinIO's drives. Paths are relative to the drive's folder. Thread-safe. The methods raise
+    OSError if a file cannot be read."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -40,48 +42,53 @@ class Drive:
         """Open a regular file."""
         mode = os.lstat(whole := self.whole_path(path)).st_mode
         if not stat.S_ISREG(mode):
-            raise OSError(errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL, "a link or a special file", whole)
-        return open(whole, "rb", 4096)  # with a given size, Python does not ask whether the file is a terminal
+            raise OSError(errno.EISDIR if stat.S_ISDIR(mode) else errno.EINVAL, "not a regular file", whole)
+        return open(whole, "rb", 4096)  # an explicit buffer size avoids Python's isatty() system call
 
     def read(self, path: str, bytes_max: int) -> bytes:
-        """The content of a small file."""
+        """Return the content of a file. Raises OSError if it is larger than `bytes_max`."""
         with self.open(path) as file:
             if (size := os.fstat(file.fileno()).st_size) > bytes_max:
-                raise OSError(errno.EFBIG, f"more than {bytes_max} bytes", file.name)
+                raise OSError(errno.EFBIG, f"the file is larger than {bytes_max} bytes", file.name)
             return file.read(size)
 
     def read_at(self, path: str, offset: int, size: int) -> bytes:
-        """At most `size` bytes of a file."""
+        """Read up to `size` bytes of a file, starting at `offset`."""
         with self.open(path) as file:
             return os.pread(file.fileno(), size, offset)
 
     def stat(self, path: str) -> os.stat_result:
-        """The status of a file, a folder or a link."""
+        """Return the status of a file, folder or symbolic link, without following the link."""
         return os.lstat(self.whole_path(path))
 
     def has(self, path: str) -> bool:
-        """Whether a path is known to exist. Raises nothing."""
+        """Return whether a path exists. Any error counts as False."""
         with contextlib.suppress(OSError):
             return bool(self.stat(path))
         return False
 
     def entries(self, path: str) -> Iterator[os.DirEntry[str]]:
-        """The entries of a folder, in any order."""
+        """Yield the entries of a folder, in arbitrary order."""
         yield from _entries(self.whole_path(f"{path}/" if path else ""))
 
     def whole_path(self, path: str) -> str:
-        """The absolute path. Raises OSError if it would leave the drive, or lead through a link."""
+        """Return the absolute path for a path on this drive. Raises OSError if the path would leave the drive, or lead
+        through a symbolic link."""
         whole, (*folders, name) = str(self.folder), path.split("/")
         if name == ".." or not {"", ".", ".."}.isdisjoint(folders) or "\0" in path:
-            raise OSError(errno.ENOENT, "not a name that MinIO stores", path)
+            raise OSError(errno.ENOENT, "not a valid path on a MinIO drive", path)
         for folder in folders:
             if self._is_link(whole := f"{whole}/{folder}"):
-                raise OSError(errno.ELOOP, "a link, which is not followed", whole)
+                raise OSError(errno.ELOOP, "symbolic links are not followed", whole)
         return f"{whole}/{name}"
 
 
 def reason_for(error: OSError) -> str:
-    """The file and its damage. Raises Refused (CannotRead) if the fault is no damage, and must not count as a loss."""
+    """Return a description of a file error, with the file's name.
+
+    Raises Refused (CannotRead) if the cause is missing permissions or resources, because such an error must not be
+    reported as lost data.
+    """
     reason = printable(f"{error.filename or 'a file'}: {error.strerror or error}")
     if error.errno in (errno.EACCES, errno.EPERM, errno.EMFILE, errno.ENFILE, errno.ENOMEM):
         raise Refused("CannotRead", f"this process cannot read MinIO's files: {reason}") from error
@@ -89,19 +96,20 @@ def reason_for(error: OSError) -> str:
 
 
 def printable(name: str) -> str:
-    """A file's name, with escapes for bytes that are not UTF-8."""
+    """Return a file name with escapes for the bytes that are not valid UTF-8."""
     return name.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
 def invalid_key(key: str) -> str | None:
-    """Why a path cannot be a key, or None."""
+    """Return the reason why a path is not a valid object key, or None if it is valid."""
     if printable(key) != key:
-        return "its name is not UTF-8"
-    return f"its name has more than {KEY_BYTES_MAX} bytes" if len(key.encode()) > KEY_BYTES_MAX else None
+        return "the file name is not valid UTF-8"
+    return f"the key is longer than {KEY_BYTES_MAX} bytes" if len(key.encode()) > KEY_BYTES_MAX else None
 
 
 def walk[T](top: str, visit: Callable[[str], Generator[T, None, Iterable[str]]]) -> Iterator[T]:
-    """Walk a tree without recursion. `visit` yields what it finds at a path, and returns the names below the path."""
+    """Walk a tree without recursion. `visit` yields its results for a path, and returns the names of the path's
+    children."""
     stack = [("", iter([top]))]
     while stack:
         prefix, names = stack[-1]
@@ -113,11 +121,14 @@ def walk[T](top: str, visit: Callable[[str], Generator[T, None, Iterable[str]]])
 
 
 def state_of_files(folders: Iterable[Path]) -> int:
-    """A number that changes with any file of MinIO. It opens no file, and so takes a fraction of a survey's time. It
-    is valid only in this process, and differs each time if a folder cannot be listed."""
+    """Return a hash of the names, sizes and times of all of MinIO's files, to detect changes.
+
+    No file is opened, so this takes a fraction of the time of a survey. The hash is valid only in this process. It
+    differs on every call if a folder cannot be listed.
+    """
     total = 0
     for top in folders:
-        of_move = f"{top}/{SYSTEM}/format.json"  # a move replaces that file, and adds one whose name begins so
+        of_move = f"{top}/{SYSTEM}/format.json"  # skipped, because a move rewrites `format.json*` itself
         stack: list[Iterator[os.DirEntry[str]]] = [(one for one in _entries(top) if one.name not in _NOT_MINIOS)]
         try:
             while stack:
@@ -143,7 +154,8 @@ def _entries(folder: Path | str) -> Iterator[os.DirEntry[str]]:
 
 
 def distinct(names: Iterator[str]) -> Iterator[str]:
-    """Read all names at once, and return them sorted and without repetitions. Raises Refused (CannotRecord)."""
+    """Consume all names immediately, and return them sorted and without duplicates. Raises Refused (CannotRecord) if a
+    temporary file is needed and cannot be written."""
     first = [*islice(names, NAMES_IN_MEMORY)]
     if len(first) < NAMES_IN_MEMORY:
         return iter(sorted({*first}))
@@ -153,10 +165,13 @@ def distinct(names: Iterator[str]) -> Iterator[str]:
 
 def _distinct_in_file(names: Iterator[str]) -> Iterator[str]:
     try:
-        with contextlib.closing(sqlite3.connect("", check_same_thread=False)) as database:  # SQLite removes the file
+        # An empty name is a temporary file.
+        with contextlib.closing(sqlite3.connect("", check_same_thread=False)) as database:
             database.executescript("PRAGMA journal_mode = OFF; PRAGMA cache_size = -512; CREATE TABLE names (name)")
             database.executemany("INSERT INTO names VALUES (?)", ((os.fsencode(name),) for name in names))
             for (name,) in database.execute("SELECT name FROM names GROUP BY name"):
                 yield os.fsdecode(name)
     except sqlite3.Error as error:
-        raise Refused("CannotRecord", f"a listing cannot be kept in a temporary file (TMPDIR): {error}") from error
+        raise Refused(
+            "CannotRecord", f"cannot store a directory listing in a temporary file (see TMPDIR): {error}"
+        ) from error

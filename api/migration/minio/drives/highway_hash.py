@@ -1,7 +1,7 @@
-"""HighwayHash with 256 bits, which MinIO stores before each shard of a block. Pure.
+"""HighwayHash-256, the hash that MinIO stores before each shard of a block. Does no I/O.
 
-It hashes only a few MB/s, so it decides only where the ETag, the cipher and the parity cannot.
-Source: Alakuijala, Cox and Wassenberg, 'Fast keyed hash/pseudo-random function using SIMD multiply and permute'.
+This implementation hashes only a few MB/s, so it is used only if the ETag, the cipher and the parity cannot verify the
+data. Source: Alakuijala, Cox and Wassenberg, 'Fast keyed hash/pseudo-random function using SIMD multiply and permute'.
 """
 
 import struct
@@ -12,7 +12,7 @@ HASH_BYTES = 32
 
 _LANES = struct.Struct("<4Q")
 _KEY = _LANES.unpack(bytes.fromhex("4be734fa8e238acd263e83e6bb968552040f935da39f441497e09d1322de36a0"))
-"""The same on all of MinIO's drives."""
+"""The fixed HighwayHash key that MinIO uses on all drives."""
 
 _START_0 = (0xDBE6D5D5FE4CCE2F, 0xA4093822299F31D0, 0x13198A2E03707344, 0x243F6A8885A308D3)
 _START_1 = (0x3BD39E10CB0EF593, 0xC0ACF169B5F18A8C, 0xBE5466CF34E90C6C, 0x452821E638D01377)
@@ -21,7 +21,7 @@ _HALF, _LANE = 2**32 - 1, 2**64 - 1
 
 
 def highway_hash(data: bytes) -> bytes:
-    """The hash of a shard."""
+    """Return the 256-bit HighwayHash of a shard, with MinIO's key."""
     mul0, mul1 = [*_START_0], [*_START_1]
     v0 = [start ^ key for start, key in zip(_START_0, _KEY, strict=True)]
     v1 = [start ^ _swapped(key) for start, key in zip(_START_1, _KEY, strict=True)]

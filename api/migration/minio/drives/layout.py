@@ -1,4 +1,4 @@
-"""Finds the place of each folder in MinIO's pools and sets, from the `format.json` on each drive."""
+"""Determines the position of each folder in MinIO's pools and erasure sets, from the `format.json` on each drive."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -18,7 +18,8 @@ FORMAT_FILE = f"{SYSTEM}/format.json"
 
 CLOSED = b'{"version": "moved to Trilith", "format": "none"}\n'
 ORIGINAL_FORMAT_FILE = f"{FORMAT_FILE}.minio"
-"""A move replaces the content of `FORMAT_FILE` with `CLOSED`, and keeps MinIO's content in this file."""
+"""The backup of MinIO's `format.json`. A move keeps the original content here, and overwrites `FORMAT_FILE` with
+`CLOSED`."""
 
 _HEALING_FILE = f"{SYSTEM}/buckets/.healing.bin"
 _KNOWN = {("1", "xl", "3"), ("1", "xl-single", "3"), ("1", "fs", "2")}
@@ -47,8 +48,12 @@ class _Healing(msgspec.Struct, rename="pascal"):
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """`format` is `fs`, `xl-single` or `xl`. `sets` has None for each missing drive. MinIO has not yet filled the
-    drives in `healing`. `notes` names the folders that are not used."""
+    """The arrangement of MinIO's drives.
+
+    `format` is `fs`, `xl-single` or `xl`. `sets` lists the drives of each erasure set, with None for a missing drive.
+    `healing` contains the drives that MinIO has not finished healing. `notes` has report lines about folders that are
+    unused or incomplete.
+    """
 
     format: str
     deployment_id: str
@@ -59,12 +64,12 @@ class Layout:
 
     @property
     def drives(self) -> int:
-        """The number of MinIO's drives, with the missing ones."""
+        """The number of MinIO's drives, including the missing drives."""
         return sum(map(len, self.sets))
 
     @property
     def folders(self) -> list[Path]:
-        """The drives that are present."""
+        """The folders of the drives that are not missing."""
         return [folder for one in self.sets for folder in one if folder is not None]
 
     @property
@@ -73,16 +78,20 @@ class Layout:
 
 
 def read_layout(folders: Sequence[Path]) -> Layout:
-    """Raises Refused (NotMinio, UnknownFormat, MixedDeployments, TooFewDrives)."""
+    """Read the `format.json` of each folder, and return the layout of the drives.
+
+    Raises Refused if no folder is a MinIO drive (NotMinio), the format is unknown (UnknownFormat), the folders do not
+    belong together (MixedDeployments), or more than half of an erasure set is missing (TooFewDrives).
+    """
     refuse_rustfs(folders)
     formats, notes = {}, []
     for folder in folders:
         try:
             formats[folder] = _read_format(folder)
         except OSError as error:
-            notes.append(f"{folder} is not read as a drive of MinIO: {reason_for(error)}")
+            notes.append(f"{folder} is skipped, because it cannot be read as a MinIO drive: {reason_for(error)}")
     if not formats:
-        raise Refused("NotMinio", "; ".join(notes[:4]) or "no folder of MinIO is given")
+        raise Refused("NotMinio", "; ".join(notes[:4]) or "no MinIO folder was specified")
     (first, common), *others = formats.items()
     for folder, found in others:
         if (found.format, found.id) != (common.format, common.id) or found.format == "fs":
@@ -92,20 +101,26 @@ def read_layout(folders: Sequence[Path]) -> Layout:
     by_id: dict[str, Path] = {}
     for folder, found in formats.items():
         if (twin := by_id.setdefault(found.xl.this, folder)) != folder:
-            raise Refused("MixedDeployments", f"{twin} and {folder} are copies of the same drive; name only one")
+            raise Refused(
+                "MixedDeployments", f"{twin} and {folder} are copies of the same drive; specify only one of them"
+            )
     pools = _pools([found.xl.sets for found in formats.values()])
     sets = tuple(tuple(map(by_id.get, ids)) for pool in pools for ids in pool)
     healing = frozenset(filter(_is_healing, formats))
     notes += [f"MinIO has not finished healing {folder}" for folder in sorted(healing)]
     for number, one in enumerate(sets, 1):
         if 2 * (count := len({*one} - {None, *healing})) < len(one):
-            message = f"set {number} of MinIO has {len(one)} drives, of which the folders have {count}; it needs half"
+            message = (
+                f"MinIO's erasure set {number} has {len(one)} drives, but the given folders include only {count} "
+                "usable drives; at least half are required"
+            )
             raise Refused("TooFewDrives", "; ".join([message, *notes[:4]]))
     return Layout(common.format, common.id, sets, len(pools), healing, tuple(notes))
 
 
 def _pools(stated: list[_Pool]) -> list[_Pool]:
-    """The different pools. If two descriptions share a drive, one is damaged, and the more frequent one counts."""
+    """Return the distinct pools that the drives describe. If two descriptions share a drive, one of them is damaged,
+    and the more frequent description wins."""
     pools, seen = [], set[str]()
     for pool, _ in Counter(stated).most_common():
         if seen.isdisjoint(ids := {drive for one in pool for drive in one}):
@@ -115,7 +130,8 @@ def _pools(stated: list[_Pool]) -> list[_Pool]:
 
 
 def _read_format(folder: Path) -> _Format:
-    """Raises OSError if the file is missing or damaged."""
+    """Read a drive's `format.json`. Raises OSError if the file is missing or damaged, and Refused (UnknownFormat) if
+    its format is unknown."""
     file = folder / FORMAT_FILE
     try:
         if (raw := Drive(folder).read(FORMAT_FILE, MIB)) == CLOSED:
@@ -132,7 +148,7 @@ def _read_format(folder: Path) -> _Format:
         raise Refused("UnknownFormat", f"{file} has the unknown field {min(unknown)[:80]!r}; {advice}")
     ids = [drive for one in found.xl.sets for drive in one]
     if found.format != "fs" and (found.xl.this not in ids or len({*ids}) < len(ids)):
-        raise OSError(0, "its sets do not name each drive once", file)
+        raise OSError(0, "its erasure sets do not list each drive exactly once", file)
     return found
 
 

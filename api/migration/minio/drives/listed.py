@@ -1,4 +1,4 @@
-"""Versions as MinIO would list them."""
+"""Converts the versions on MinIO's drives to the listing entries that MinIO would return."""
 
 from collections.abc import Iterable, Iterator
 from itertools import batched, count
@@ -20,7 +20,8 @@ _PLAIN_BYTES_MAX = 64 * KIB
 
 
 def listed(key: str, stored: StoredVersion, found: Object | None) -> Version:
-    """The entry of a version, or of a delete marker if nothing was `found`. A plain file may have no ETag yet."""
+    """Return the listing entry for a stored version, or for a delete marker if `found` is None. The ETag may be empty
+    for a file in the `fs` layout."""
     modified = iso_time(stored.modified_ns // 1_000_000)
     if found is None:
         return Version(key, stored.id, modified, marker=True)
@@ -42,18 +43,19 @@ def _plain(found: Object) -> Plain | None:
 
 
 class Listings(Scratch):
-    """What a survey has seen in each bucket, so that the import needs no walk of its own."""
+    """The versions that a survey has found in each bucket, kept in a temporary file so that the import does not have to
+    walk the drives again."""
 
     def __init__(self) -> None:
         super().__init__("CREATE TABLE pages (bucket TEXT, number, versions, PRIMARY KEY (bucket, number))")
 
     def put(self, bucket: str, versions: Iterable[Version]) -> None:
-        """Keep all versions of a bucket."""
+        """Store all versions of a bucket."""
         for number, page in enumerate(batched(versions, PAGE_KEYS, strict=False)):
             self.execute("INSERT INTO pages VALUES (?, ?, ?)", bucket, number, msgspec.msgpack.encode(page))
 
     def get(self, bucket: str) -> Iterator[Version]:
-        """The versions of a bucket, in their order."""
+        """Yield the versions of a bucket, in the order in which they were stored."""
         for number in count():
             if not (rows := self.execute("SELECT versions FROM pages WHERE bucket = ? AND number = ?", bucket, number)):
                 return

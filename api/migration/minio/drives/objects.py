@@ -1,4 +1,4 @@
-"""A stored version as a client sees it: its size, ETag, headers and content."""
+"""Presents a version on MinIO's drives as a client would see it, with its size, ETag, headers and content."""
 
 import hashlib
 import re
@@ -42,10 +42,10 @@ _COMPRESSIONS = (b"klauspost/compress/s2", b"golang/snappy/LZ77")
 
 _CHECKSUMS = {2: ("sha256", 32), 4: ("sha1", 20), 8: ("crc32", 4), 16: ("crc32c", 4), 256: ("crc64nvme", 8)}
 _IN_TRAILER, _OF_UPLOAD, _WITH_PARTS, _FULL_OBJECT = 1, 64, 128, 512
-"""The bits in the type of a checksum."""
+"""The flag bits in the type field of a checksum that MinIO has stored."""
 
 _SEALED = 0x20
-"""The first byte of a sealed checksum."""
+"""The first byte of a checksum that MinIO has encrypted."""
 
 _SHOWN = (
     *("content-type", "content-language", "content-encoding", "content-disposition", "cache-control", "expires"),
@@ -55,7 +55,8 @@ _HIDDEN = (
     *("etag", "md5sum", "x-amz-tagging", "x-amz-restore", "x-amz-server-side-encryption", "x-amz-checksum-"),
     *("x-minio-multipart-checksum", "x-minio-replication-"),
 )
-"""The beginnings of the stored headers that arrive in another way, or only describe MinIO's own work."""
+"""The prefixes of stored headers that are not copied as headers, because they are copied in another way or are internal
+to MinIO."""
 _NAME, _ETAG = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII), re.compile(r"[\w.-]{0,128}", re.ASCII)
 _MD5 = re.compile(r"[0-9a-f]{32}(?:-([0-9]{1,5}))?")
 _LINE_ENDS = str.maketrans("\r\n\0", "   ")
@@ -63,10 +64,12 @@ _OBJECT_BYTES_MAX = 50 * 2**40
 
 
 class Object:
-    """A version that is no delete marker. `etag` is empty for a plain file that MinIO has not written itself."""
+    """An object version (not a delete marker) on MinIO's drives. `etag` is empty for a file in the `fs` layout that
+    MinIO did not write itself."""
 
     def __init__(self, bucket: str, key: str, stored: StoredVersion, master: MasterKey) -> None:
-        """Raises Corrupt (Unreadable), with the reason why the version cannot be carried over."""
+        """Decode the version's encryption key, sizes, ETag and checksum. Raises Corrupt (Unreadable), with the reason,
+        if the version cannot be imported."""
         self.stored, internal = stored, stored.internal
         self.is_compressed = "compression" in internal
         self.is_encrypted = not _OF_ENCRYPTION.isdisjoint(internal)
@@ -76,7 +79,7 @@ class Object:
             self.part_sizes = [*map(self._size_of, stored.parts)]
             self.size = sum(self.part_sizes)
             if min(self.part_sizes) < 0 or self.size > _OBJECT_BYTES_MAX:
-                raise ValueError("its size is unknown")
+                raise ValueError("the object's size cannot be determined from its metadata")
             self.etag = self._etag()
             self.checksum = self._checksum()
         except ValueError as error:
@@ -84,17 +87,19 @@ class Object:
 
     @property
     def verifies_itself(self) -> bool:
-        """Whether each piece of the content has a tag of the cipher or a checksum of the compression."""
+        """Whether reading the content also verifies it, through the cipher's authentication tags or the compression's
+        checksums."""
         return self.is_encrypted or self.is_compressed
 
     @property
     def has_parts(self) -> bool:
-        """Whether the places of the parts are known."""
+        """Whether the boundaries of the object's parts are known."""
         return self.stored.parts[0].number > 0
 
     @property
     def has_md5(self) -> bool:
-        """Whether the ETag looks like the MD5 of the content, or of its parts."""
+        """Whether the ETag looks like the MD5 of the content, or like a multipart ETag that matches the number of
+        parts."""
         found = None if self.is_encrypted else _MD5.fullmatch(self.etag)
         return found is not None and (not found[1] or (self.has_parts and int(found[1]) == len(self.part_sizes)))
 
@@ -106,12 +111,12 @@ class Object:
 
     @property
     def headers_left_out(self) -> list[str]:
-        """The names of the stored headers that a copy lacks: MinIO's own user metadata, and unknown headers."""
+        """The names of the stored headers that are not copied: MinIO-specific user metadata, and unknown headers."""
         names = self.stored.metadata
         return [name for name in names if name.startswith(OF_MINIO) or not name.startswith(_SHOWN + _HIDDEN)]
 
     def headers(self) -> dict[str, str]:
-        """The headers about content, user metadata, lock and encryption."""
+        """Return the content headers, user metadata, object lock headers and encryption headers of the version."""
         headers = {
             name: value.translate(_LINE_ENDS)
             for name, value in self.stored.metadata.items()
@@ -126,7 +131,7 @@ class Object:
         return headers
 
     def content(self, check: Check = Check.NONE) -> Iterator[bytes]:
-        """The content of all parts. Raises Corrupt (Unreadable) if a part is damaged."""
+        """Yield the content of all parts. Raises Corrupt (Unreadable) if a part is damaged."""
         for index in range(len(self.part_sizes)):
             yield from self.part(index, check)
 
@@ -138,10 +143,10 @@ class Object:
         return found.hexdigest()
 
     def part(self, index: int, check: Check = Check.NONE) -> Iterator[bytes]:
-        """The content of a part. Raises Corrupt (Unreadable), before the last piece.
+        """Yield the content of one part. If the part is damaged, Corrupt (Unreadable) is raised before the last piece.
 
-        Encryption and compression verify each piece, so after a mismatch the part continues from other shards. The
-        caller verifies all other content by the ETag, unless `check` is `HASHES`.
+        Encryption and compression verify each piece, so after a mismatch the read continues from other shards. The
+        caller must verify all other content by its ETag, unless `check` is `HASHES`.
         """
         position = 0
         while True:
@@ -157,19 +162,20 @@ class Object:
 
     @property
     def has_spare_shards(self) -> bool:
-        """Whether other shards can replace a damaged one."""
+        """Whether more shards are available than needed, so that a damaged shard can be replaced."""
         return self.stored.coding is not None and len(self.stored.shards) > self.stored.coding.data
 
     def _sized(self, index: int, check: Check) -> Iterator[bytes]:
-        """The pieces of a part. The last one comes only after the stream has ended at the right size."""
+        """Yield the pieces of a part, and check its size. The last piece is yielded only after the stream has ended at
+        the expected size."""
         pieces, left = filter(None, self._decoded(index, check)), self.part_sizes[index]
         for piece in pieces:
             left -= len(piece)
             if left < 0 or (not left and any(pieces)):
-                raise ValueError("it is longer than its stated size")
+                raise ValueError("the content is longer than its metadata states")
             yield piece
         if left:
-            raise ValueError("it is shorter than its stated size")
+            raise ValueError("the content is shorter than its metadata states")
 
     def _decoded(self, index: int, check: Check) -> Iterator[bytes]:
         pieces = stored_bytes(self.stored, index, check)
@@ -189,14 +195,17 @@ class Object:
     def _etag(self) -> str:
         etag = self.stored.metadata.get("md5sum") or self.stored.metadata.get("etag", "")
         if not _ETAG.fullmatch(etag):
-            raise ValueError(f"it has the ETag {etag[:140]!r}")
+            raise ValueError(f"the object has the invalid ETag {etag[:140]!r}")
         if self.is_encrypted and len(etag) == 96:
             return etag[-32:] if self.key_name else unseal(self._key, b"SSE-etag", bytes.fromhex(etag)).hex()
         return etag
 
     def _checksum(self) -> dict[str, str]:
-        """The headers of the checksum that the client has sent. MinIO's CopyObject keeps the stored checksum although
-        the encryption changes. Such a checksum cannot be read, and MinIO shows none either."""
+        """Return the headers for the checksum that the client sent, if there is one.
+
+        MinIO's CopyObject keeps the stored checksum even if the encryption changes. Such a checksum cannot be
+        decrypted, so it is omitted, as in MinIO.
+        """
         raw = self.stored.internal.get("crc", b"")
         try:
             kind, rest = _varint(unseal(self._key, b"object-checksum", raw) if raw and self.is_encrypted else raw)
@@ -205,9 +214,9 @@ class Object:
         if kind == _SEALED:
             return {}
         if (known := _CHECKSUMS.get(kind & ~(_IN_TRAILER | _OF_UPLOAD | _WITH_PARTS | _FULL_OBJECT))) is None:
-            raise ValueError(f"its checksum has the unknown type {kind}")
+            raise ValueError(f"the object's checksum has the unknown type {kind}")
         name, size = known
-        if len(rest) < size:  # the value of a trailer may be missing
+        if len(rest) < size:  # a checksum that was sent as an HTTP trailer may have no stored value
             return {}
         is_composite = kind & _OF_UPLOAD and not kind & _FULL_OBJECT and name != "crc64nvme"
         value = b64encode(rest[:size]).decode() + (f"-{_varint(rest[size:])[0]}" if is_composite else "")
@@ -215,34 +224,40 @@ class Object:
 
 
 def unsupported(internal: dict[str, bytes]) -> str | None:
-    """Why a version with these internal entries cannot be read, or None."""
+    """Return the reason why a version with these internal metadata entries cannot be imported, or None."""
     if f"{SSE}sealed-key" in internal:
-        return "it is encrypted with a key that only its client has (SSE-C)"
+        return "the object is encrypted with a key that only its client has (SSE-C)"
     if internal.get("transition-status") == b"complete":
-        return f"its content is in the remote tier {internal.get('transition-tier', b'')[:80].decode('latin-1')!r}"
+        return (
+            "the object's content is in the remote tier "
+            f"{internal.get('transition-tier', b'')[:80].decode('latin-1')!r}"
+        )
     if unknown := internal.keys() - _KNOWN:
-        return f"it has the unknown entry {'x-minio-internal-' + min(unknown)[:80]!r}"
+        return f"the object has the unknown metadata entry {'x-minio-internal-' + min(unknown)[:80]!r}"
     if (compression := internal.get("compression")) not in (None, *_COMPRESSIONS):
-        return f"it has the unknown compression {compression!r:.80}"
+        return f"the object is compressed with the unknown algorithm {compression!r:.80}"
     return None
 
 
 def _decompressed(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """Decompress a stream. Frames with padding or an index come only at its end. So if content follows such a frame,
-    that frame is a block whose kind is damaged."""
+    """Decompress an S2 stream.
+
+    Padding frames and index frames appear only at the end of a stream. So if content follows such a frame, the frame is
+    really a data block with a damaged type byte, and ValueError is raised.
+    """
     has_ended = False
     for frame in frames(pieces, lambda head: 4 + int.from_bytes(head[1:], "little")):
         if has_ended and frame[0] < 0x80:
-            raise ValueError("a compressed block has an unknown kind")
+            raise ValueError("a block of the compressed content has an unknown type")
         has_ended |= frame[0] >= 0x80 and frame not in s2.MAGIC
         yield from s2.decompress(memoryview(frame))
 
 
 def _varint(data: bytes) -> tuple[int, bytes]:
-    """A number with seven bits in each byte, and the bytes after it."""
+    """Decode a varint (seven bits per byte), and return it together with the remaining bytes."""
     number = 0
     for place, byte in enumerate(data[:4]):
         number |= (byte & 0x7F) << 7 * place
         if byte < 0x80:
             return number, data[place + 1 :]
-    raise ValueError("its checksum is cut off")
+    raise ValueError("the object's stored checksum is truncated")

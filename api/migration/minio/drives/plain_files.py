@@ -1,4 +1,5 @@
-"""The keys in the layout `fs`: each object is a plain file, and may have an `fs.json` with its metadata."""
+"""Reads keys in MinIO's layout `fs`, in which each object is an ordinary file, with optional metadata in an
+`fs.json`."""
 
 import mimetypes
 import stat
@@ -23,7 +24,7 @@ from cluster.errors import UNDECODABLE, Corrupt
 from cluster.limits import MIB
 
 _JSON_BYTES_MAX = 4 * MIB
-"""Enough for 10,000 parts."""
+"""The size limit of an `fs.json`. It is enough for the metadata of 10,000 parts."""
 
 _FORMATS = ("1.0.0", "1.0.1", "1.0.2")
 _BYTES = "application/octet-stream"
@@ -46,20 +47,21 @@ class _Metadata(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PlainFiles:
-    """The only drive. Its methods are the same as in `CodedDrives`."""
+    """Reads keys from the single drive of MinIO's `fs` layout. It has the same methods as `CodedDrives`."""
 
     def __init__(self, folder: Path) -> None:
         self._drive = Drive(folder)
 
     def folders(self) -> dict[str, bool]:
-        """The folders at the top, of which none is a leftover. Raises Corrupt (Unreadable)."""
+        """Return the top-level folders, all mapped to True because this layout has no leftovers. Raises Corrupt
+        (Unreadable) if the drive cannot be listed."""
         try:
             return {entry.name: True for entry in self._drive.entries("") if not entry.is_file()}
         except OSError as error:
             raise Corrupt("Unreadable", reason_for(error)) from error
 
     def key(self, bucket: str, name: str) -> StoredKey:
-        """One key, which has no versions if it does not exist."""
+        """Read one key. The result has no versions if the key does not exist."""
         try:
             version = self._version(f"{bucket}/{name}")
         except ABSENT:
@@ -67,17 +69,20 @@ class PlainFiles:
         except OSError as error:
             return damaged_key(name, reason_for(error))
         except (*UNDECODABLE, ValueError) as error:
-            return damaged_key(name, f"its fs.json cannot be read: {str(error)[:200]}")
+            return damaged_key(name, f"the object's fs.json cannot be read: {str(error)[:200]}")
         return StoredKey(name, [version] if version else [])
 
     def paths(self, bucket: str, key: StoredKey) -> tuple[list[str], list[str]]:
-        """The files of a key, and no data folders. A key that is an empty folder has no file. It gets a made-up name
-        inside the folder, because a removal also removes the empty folders above each name."""
+        """Return the paths of a key's files, and an empty list of data folders.
+
+        A key that is an empty folder has no file. It gets a placeholder name inside the folder, because removing a name
+        also removes the empty folders above it.
+        """
         path = f"{bucket}/{key.name}"
         return [f"{path}absent" if path.endswith("/") else path, f"{SYSTEM}/buckets/{path.rstrip('/')}/fs.json"], []
 
     def keys(self, bucket: str) -> Iterator[StoredKey]:
-        """All keys below a folder. Raises Refused (CannotRecord)."""
+        """Yield all keys below a folder. Raises Refused (CannotRecord) if a temporary file cannot be written."""
         return walk(bucket, partial(self._visit, bucket))
 
     def _visit(self, bucket: str, path: str) -> Generator[StoredKey, None, Iterable[str]]:
@@ -104,14 +109,14 @@ class PlainFiles:
             if not path.endswith("/") or any(self._drive.entries(path[:-1])):
                 return None
             return StoredVersion(modified_ns=modified_ns, metadata=_OF_FOLDER, parts=(Part(0, 0, 0),))
-        self._drive.open(path).close()  # the plan names links, and files that this user may not read
+        self._drive.open(path).close()  # fail early for links and unreadable files, so that the plan reports them
         found = self._metadata(path)
         metadata, internal = split_metadata((name, value.encode()) for name, value in (found.meta or {}).items())
         if not metadata.get("content-type"):
             metadata["content-type"] = mimetypes.guess_file_type(f"x{Path(path).suffix}")[0] or _BYTES
         parts = tuple(Part(part.number, part.size, part.actual_size) for part in found.parts or ())
         if (stated := sum(part.stored_bytes for part in parts)) not in (0, size):
-            raise OSError(0, f"it has {size} bytes, and the parts in its fs.json have {stated}", path)
+            raise OSError(0, f"the file has {size} bytes, but the parts in its fs.json add up to {stated}", path)
         return StoredVersion(
             modified_ns=modified_ns,
             metadata=metadata,
@@ -127,5 +132,5 @@ class PlainFiles:
             return _Metadata(_FORMATS[-1])
         found = msgspec.json.decode(raw, type=_Metadata)
         if found.version not in _FORMATS:
-            raise ValueError(f"it has the unknown format {found.version!r}")
+            raise ValueError(f"unknown format {found.version!r}")
         return found

@@ -1,10 +1,11 @@
-"""All changes that a move makes to MinIO's files: it closes the drives to MinIO, and removes keys. All block.
+"""Makes all the changes that a move applies to MinIO's files: it locks MinIO out of ("closes") the drives, and removes
+keys. All functions block on file I/O.
 
-MinIO refuses a drive whose `format.json` has an unknown version, and a running MinIO stops using that drive within a
-second (releases 2023-08 to 2026-02). A missing file would make MinIO format the drive again.
+MinIO rejects a drive whose `format.json` has an unknown version, and a running MinIO stops using such a drive within a
+second (releases 2023-08 to 2026-02). Deleting the file instead would make MinIO format the drive again.
 
-Before keys are removed, each drive gets a journal that names them. A kill leaves a key on too few drives, or leaves
-data folders without their key. The next start therefore repeats the removals of the journal before it reads any key.
+Before keys are removed, each drive gets a journal that lists them. A crash can leave a key on too few drives, or leave
+data folders without their key. The next start therefore repeats the journal's removals before it reads any key.
 """
 
 import contextlib
@@ -24,12 +25,17 @@ from cluster.errors import UNDECODABLE, Corrupt
 from cluster.local.takeover import JOURNAL_FILE
 
 _NOTICED_S = 2.0
-"""A running MinIO reads its `format.json` again after one second."""
+"""How long to wait for a running MinIO to notice that its drives are closed. MinIO rereads `format.json` after one
+second."""
 
 
 class Journal(msgspec.Struct, frozen=True):
-    """The state of a move. The `files` and the `trees` are the paths below each drive that are being removed. The
-    counts include those: `versions` and `bytes` are moved, and `lost` counts the versions by what their copies lack."""
+    """The progress of a move, as stored on each of MinIO's drives.
+
+    `files` and `trees` are the files and folders that are currently being removed, relative to each drive. `versions`
+    and `bytes` count what has been moved, including the current batch. `lost` counts the moved versions by the feature
+    that their copies lack.
+    """
 
     files: list[str] = []
     trees: list[str] = []
@@ -39,12 +45,14 @@ class Journal(msgspec.Struct, frozen=True):
 
 
 def is_closed(drive: Path) -> bool:
-    """Whether MinIO refuses the drive. Raises OSError."""
+    """Return whether a move has replaced the drive's `format.json`, so that MinIO rejects the drive. Raises OSError if
+    the file cannot be read."""
     return (drive / FORMAT_FILE).read_bytes() == CLOSED
 
 
 def close_drives(drives: Iterable[Path]) -> None:
-    """Make MinIO refuse the drives, and wait until a running MinIO has noticed that. Raises OSError."""
+    """Replace each `format.json` so that MinIO rejects the drives, and wait until a running MinIO has noticed. Raises
+    OSError if a file cannot be written."""
     still_open = [drive for drive in drives if not is_closed(drive)]
     for drive in still_open:
         write_file(drive / ORIGINAL_FORMAT_FILE, (drive / FORMAT_FILE).read_bytes())
@@ -56,7 +64,8 @@ def close_drives(drives: Iterable[Path]) -> None:
 
 
 def open_drives(drives: Iterable[Path]) -> None:
-    """Undo `close_drives`. Raises OSError."""
+    """Restore each drive's original `format.json`, so that MinIO accepts the drives again. Raises OSError if that
+    fails."""
     for drive in drives:
         if is_closed(drive):
             (drive / ORIGINAL_FORMAT_FILE).replace(drive / FORMAT_FILE)
@@ -64,7 +73,8 @@ def open_drives(drives: Iterable[Path]) -> None:
 
 
 def remove_batch(drives: Sequence[Path], journal: Journal) -> None:
-    """Record a batch on each drive, remove its files for good, and record that. Raises OSError."""
+    """Write the journal to each drive, durably remove the files that it lists, and then mark the batch as finished.
+    Raises OSError if a step fails."""
     _record(drives, journal)
     _remove(drives, journal)
     _record(drives, replace(journal, files=[], trees=[]))
@@ -76,8 +86,11 @@ def _record(drives: Sequence[Path], journal: Journal) -> None:
 
 
 def finish_removal(drives: Sequence[Path]) -> Journal | None:
-    """Repeat the removals that the journals name, and return the newest journal. Returns None if the move has not
-    begun to remove files. Raises OSError, and Corrupt (Unreadable) if all journals are damaged."""
+    """Repeat the removals that the drives' journals list, and return the newest journal. Return None if the move has
+    not started to remove files.
+
+    Raises OSError if a drive fails, and Corrupt (Unreadable) if all journals are damaged.
+    """
     journals, damaged = [], []
     for file in (drive / JOURNAL_FILE for drive in drives):
         with contextlib.suppress(*ABSENT):
@@ -86,9 +99,10 @@ def finish_removal(drives: Sequence[Path]) -> Journal | None:
             except UNDECODABLE:
                 damaged.append(file)
     if damaged and not journals:
-        advice = "Replace its content with {} to go on; the keys of the last batch may then be reported as losses"
+        advice = "To continue, replace its content with {}; the keys of the last batch may then be reported as lost"
         raise Corrupt("Unreadable", f"{damaged[0]} is damaged. {advice}")
-    # MinIO may have written the same keys again if somebody has opened a drive.
+    # Repeat the removals only if all drives are still closed to MinIO. Otherwise MinIO may have written the same keys
+    # again.
     if all(is_closed(drive) for drive in drives if (drive / JOURNAL_FILE).exists()):
         for journal in {one.versions: one for one in journals if one.files}.values():
             _remove(drives, journal)
@@ -96,7 +110,8 @@ def finish_removal(drives: Sequence[Path]) -> Journal | None:
 
 
 def _remove(drives: Sequence[Path], journal: Journal) -> None:
-    """The removals are durable on return, so the next journal may replace this one."""
+    """Remove the journal's files and folders from all drives. The removals are durable on return, so the next journal
+    may replace this one."""
     for drive in map(Drive, drives):
         for path in journal.files:
             with contextlib.suppress(*ABSENT):
@@ -104,7 +119,7 @@ def _remove(drives: Sequence[Path], journal: Journal) -> None:
         for path in journal.trees:
             with contextlib.suppress(*ABSENT):
                 shutil.rmtree(drive.whole_path(path))
-        # In the layout of plain files, an empty folder would count as an object.
+        # Remove empty parent folders too, because in the `fs` layout an empty folder would count as an object.
         for path in reversed(journal.files + journal.trees):
             _remove_empty_parents(drive, path)
     for folder in drives:
@@ -112,16 +127,17 @@ def _remove(drives: Sequence[Path], journal: Journal) -> None:
 
 
 def _remove_empty_parents(drive: Drive, path: str) -> None:
-    """The folder of a bucket stays."""
+    """Remove the empty folders above `path`, but keep the bucket's own folder."""
     depth = 3 if path.startswith(f"{SYSTEM}/") else 1
-    with contextlib.suppress(OSError):  # a folder is not empty
+    with contextlib.suppress(OSError):  # stop at the first folder that is not empty
         while (path := path.rpartition("/")[0]).count("/") >= depth:
             with contextlib.suppress(FileNotFoundError):
                 os.rmdir(drive.whole_path(path))
 
 
 def buckets_with_files(layout: Layout, buckets: Sequence[str]) -> list[str]:
-    """The buckets that have something left on a drive. In the layout of plain files, an empty folder is an object."""
+    """Return the buckets that still have files on any drive. In the `fs` layout, an empty folder counts too, because it
+    is an object."""
 
     def has_files(folder: Path) -> bool:
         return any(files or (below and layout.format == "fs") for _, below, files in os.walk(folder))
@@ -130,7 +146,8 @@ def buckets_with_files(layout: Layout, buckets: Sequence[str]) -> list[str]:
 
 
 def remove_empty_buckets(drives: Sequence[Path], buckets: Iterable[str]) -> None:
-    """Call this once the end of the move is recorded, because until then the folders say which buckets exist."""
+    """Remove the empty folders of these buckets from the drives. Call this only after the move is recorded as finished,
+    because until then the folders define which buckets exist."""
     for folder in (drive / bucket for bucket in buckets for drive in drives):
         for below, _, _ in os.walk(folder, topdown=False):
             with contextlib.suppress(OSError):

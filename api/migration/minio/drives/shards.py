@@ -1,7 +1,7 @@
-"""Joins the shards of a part, and computes the missing or damaged ones from parity.
+"""Reassembles a part from its shards, and reconstructs missing or damaged shards from parity.
 
-At each position in a block, shard i is the value at i of one polynomial over GF(256). So any `data` shards give all
-others by Lagrange's interpolation.
+At each position in a block, shard i is the value at i of one polynomial over GF(256). So any `data` shards determine
+all the others, by Lagrange interpolation.
 """
 
 import contextlib
@@ -23,16 +23,17 @@ _LOGARITHMS = {power: exponent for exponent, power in enumerate(_POWERS)}
 
 
 class Check(IntEnum):
-    """How shards are checked, from the cheapest way to the surest."""
+    """How thoroughly shards are verified while they are read, from the cheapest to the most reliable method."""
 
     NONE = 0
     PARITY = 1
-    """Against one additional shard. Only if they disagree, the hashes decide."""
+    """Verify the data against one additional shard, and check the shards' hashes only if they disagree."""
     HASHES = 2
 
 
 def stored_bytes(version: StoredVersion, index: int, check: Check) -> Iterator[bytes]:
-    """The part at an index as it was stored: perhaps compressed and encrypted. Raises Corrupt (Unreadable)."""
+    """Yield the bytes of a part as MinIO stored them, which may be compressed and encrypted. Raises Corrupt
+    (Unreadable) if the part cannot be read."""
     part = version.parts[index]
     if version.coding is None:
         if part.stored_bytes:
@@ -46,7 +47,8 @@ def stored_bytes(version: StoredVersion, index: int, check: Check) -> Iterator[b
 
 
 def spans_of(version: StoredVersion) -> list[tuple[bytes, str, int, int]] | None:
-    """The `Plain.spans` of a version with one part and at most one block. None if a data shard is missing."""
+    """Return the file ranges (`Plain.spans`) that contain a version with one part and at most one block. Return None if
+    a data shard is missing."""
     [part], data = version.parts, version.coding.data if version.coding else 1
     shards, spans = {shard.number: shard for shard in version.shards}, []
     step = -(-part.stored_bytes // data)
@@ -63,7 +65,8 @@ def _path_of(shard: Shard, part: Part) -> str:
 
 
 def interpolate(known: Mapping[int, bytes], wanted: int) -> bytes:
-    """The shard with the number `wanted`, from `data` shards by their numbers."""
+    """Reconstruct the shard with the number `wanted`. `known` maps shard numbers to contents, and must have as many
+    entries as there are data shards."""
     if wanted in known:
         return known[wanted]
     total = 0
@@ -90,13 +93,14 @@ def _of_plain_file(shard: Shard, start: int, size: int) -> Iterator[bytes]:
 
 
 class _BlockReader:
-    """Reads the blocks of one part. It prefers data shards, and tries a shard last once it has failed."""
+    """Reads the erasure-coded blocks of one part. It prefers data shards, and tries a shard that has failed only as a
+    last resort."""
 
     def __init__(self, shards: tuple[Shard, ...], coding: Coding, part: Part, files: contextlib.ExitStack) -> None:
         self._shards = sorted(shards, key=lambda shard: shard.number)
         self._coding, self._part, self._files = coding, part, files
         self._open: dict[Shard, BinaryIO] = {}
-        self._fault = "drives have the same shard"
+        self._fault = "several drives store the same shard"
 
     def block(self, number: int, check: Check) -> bytes:
         data, _, block_bytes = self._coding
@@ -105,11 +109,11 @@ class _BlockReader:
         readable = self._readable(start, -(-size // data), hashed=check == Check.HASHES)
         known = dict(islice(readable, data))
         if len(known) < data:
-            message = f"part {self._part.number} needs {data} shards, and {len(known)} can be read ({self._fault})"
+            message = f"part {self._part.number} needs {data} shards, but only {len(known)} can be read ({self._fault})"
             raise Corrupt("Unreadable", message)
         if check and (spare := next(readable, None)) and interpolate(known, spare[0]) != spare[1]:
             if check == Check.HASHES:
-                raise Corrupt("Unreadable", f"the shards of part {self._part.number} do not belong together")
+                raise Corrupt("Unreadable", f"the shards of part {self._part.number} are inconsistent with each other")
             return self.block(number, Check.HASHES)
         return b"".join([interpolate(known, wanted) for wanted in range(data)])[:size]
 
@@ -134,7 +138,7 @@ class _BlockReader:
         file.seek((shard.offset or 0) + start)
         digest, content = file.read(HASH_BYTES), file.read(size)
         if len(content) < size:
-            raise OSError(0, "it is cut off", file.name)
+            raise OSError(0, "the shard is truncated", file.name)
         if hashed and highway_hash(content) != digest:
-            raise OSError(0, "it does not match its hash", file.name)
+            raise OSError(0, "the shard does not match its hash", file.name)
         return content

@@ -1,4 +1,4 @@
-"""A key and its versions as MinIO stores them, in any layout. Pure."""
+"""The data types for a key and its versions as MinIO stores them, in any layout. Does no I/O."""
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
@@ -23,11 +23,13 @@ _BOOKKEEPING = (
         "archive-",
     ),
 )
-"""The beginnings of the internal entries that change nothing for a client. Drives may differ in them."""
+"""The prefixes of MinIO's internal metadata entries that have no effect for clients. These entries may differ between
+drives."""
 
 
 class Part(NamedTuple):
-    """A part of a version. `size` is what a client gets. A `number` or a `size` below 1 may mean that it is unknown."""
+    """A part of a version. `size` is the size that a client sees. A `number` or `size` below 1 may mean that the value
+    is unknown."""
 
     number: int
     stored_bytes: int
@@ -35,7 +37,8 @@ class Part(NamedTuple):
 
 
 class Coding(NamedTuple):
-    """Each block of a part is cut into `data` shards, and has `parity` additional shards."""
+    """The erasure coding of a version. Each block of a part is split into `data` shards, and has `parity` additional
+    shards."""
 
     data: int
     parity: int
@@ -43,8 +46,11 @@ class Coding(NamedTuple):
 
 
 class Shard(NamedTuple):
-    """Where a drive has its share of a version. `number` counts from 0. With an `offset`, `path` is the file that has
-    the bytes; otherwise it is the folder of the parts."""
+    """The location of one drive's shard of a version.
+
+    `number` starts at 0. If `offset` is set, `path` is the file that contains the shard. Otherwise `path` is the folder
+    with the part files.
+    """
 
     number: int
     drive: Drive
@@ -53,7 +59,8 @@ class Shard(NamedTuple):
 
 
 class StoredVersion(msgspec.Struct, frozen=True):
-    """A version or a delete marker. A plain file has no `coding`. `damage` says why the version cannot be read."""
+    """A version or delete marker, as stored on MinIO's drives. `coding` is None in the `fs` layout. `damage` is the
+    reason why the version cannot be read."""
 
     id: str = NULL
     modified_ns: int = 0
@@ -68,7 +75,8 @@ class StoredVersion(msgspec.Struct, frozen=True):
 
 
 class StoredKey(NamedTuple):
-    """A key with its versions, the newest first. `ignored` describes files there that MinIO does not serve either."""
+    """A key with its versions, newest first. `ignored` describes files at that path that are skipped, because MinIO
+    does not serve them either."""
 
     name: str
     versions: Sequence[StoredVersion] = ()
@@ -76,12 +84,13 @@ class StoredKey(NamedTuple):
 
 
 def damaged_key(name: str, reason: str) -> StoredKey:
-    """A key of which nothing can be read."""
+    """Return a key that consists of a single unreadable version, with the given reason."""
     return StoredKey(name, [StoredVersion(damage=reason)])
 
 
 def split_metadata(entries: Iterable[tuple[str, bytes]]) -> tuple[dict[str, str], dict[str, bytes]]:
-    """The headers in Latin-1, and MinIO's internal entries without their prefix. All names are in lower case."""
+    """Split stored metadata into headers (decoded as Latin-1) and MinIO's internal entries (without their prefix). All
+    names are converted to lower case."""
     metadata, internal = {}, {}
     for spelling, value in sorted(entries):
         if (name := spelling.lower()).startswith(_INTERNAL) or name == "purgestatus":

@@ -1,7 +1,8 @@
-"""One walk through a volume that reads no content: the sizes, what cannot be carried over, and a fingerprint.
+"""Surveys MinIO's drives in a single walk, without reading content. The result has the sizes, the items that cannot be
+imported, and a fingerprint.
 
 The fingerprint covers versions, tags, locks, bucket settings and users. It does not depend on the order of the walk, on
-which drives are present, on the times of files that have an ETag, or on any key or password.
+which drives are available, on the times of files that have an ETag, or on any key or password.
 """
 
 import contextlib
@@ -29,15 +30,17 @@ from cluster.limits import KIB, MIB
 from cluster.text import counted
 
 _OBJECT_S, _BYTE_S, _COMPRESSED_BYTE_S = 0.002, 10e-9, 200e-9
-"""The expected time of an import, for each version, each byte, and in addition each byte that MinIO has compressed.
-The first two are about twice the times that were measured on two cores with the files in the page cache."""
+"""The estimated import time per version, per byte, and additionally per byte that MinIO has compressed.
+
+The first two are about twice the times that were measured on two cores with the files in the page cache.
+"""
 
 _BLOCK_BYTES = 4 * KIB
 
 
 @dataclass(slots=True)
 class BucketSurvey:
-    """The readable versions and delete markers of a bucket."""
+    """The number and total size of the readable versions and delete markers in a bucket."""
 
     name: str
     objects: int = 0
@@ -46,18 +49,18 @@ class BucketSurvey:
 
 @dataclass(slots=True)
 class Survey:
-    """What a walk over MinIO's files has found. A version's size is the number of bytes that a client downloads.
+    """The result of a walk over MinIO's files. A version's size is the number of bytes that a client downloads.
 
-    * `small_bytes` is the total size of the versions under 1 MiB, which Trilith never codes.
+    * `small_bytes` is the total size of the versions under 1 MiB, which Trilith never erasure-codes.
     * `inline_bytes` is the part of `small_bytes` in versions of up to 4 KiB, which Trilith stores in its metadata.
     * `large_parts` counts the parts of the versions of 1 MiB or more.
     * `saved_bytes` is the space that MinIO's compression saves on versions that are not encrypted.
-    * `largest_key` is the largest total size of the versions of one key.
+    * `largest_key` is the largest total size of the versions of one key, and the name of that key.
     * `freed_small` and `freed_large` are the bytes that a move frees on all drives together, when it removes MinIO's
       files of the small and of the large versions.
-
-    `unverified` counts the plain files that nothing can verify. `losses` cannot be carried over, and `notes` name the
-    other differences. `headers_left_out` has an object for each header that copies lack.
+    * `unverified` counts the files in the `fs` layout that have no ETag or checksum to verify them.
+    * `losses` lists the items that cannot be imported, and `notes` the other differences.
+    * `headers_left_out` has an example object for each header that is not copied.
     """
 
     buckets: list[BucketSurvey] = field(default_factory=list)
@@ -85,37 +88,41 @@ class Survey:
 
     @property
     def bytes(self) -> int:
-        """The size of all versions."""
+        """The total size of all versions."""
         return sum(each.bytes for each in self.buckets)
 
     @property
     def coding(self) -> tuple[int, int]:
-        """The numbers of data shards and parity shards that most bytes have."""
+        """The erasure coding (data shards, parity shards) with which MinIO stores most of the bytes."""
         return max(self.bytes_by_coding, key=self.bytes_by_coding.__getitem__, default=(1, 0))
 
     @property
     def seconds(self) -> float:
-        """The expected time of the import."""
+        """The estimated duration of the import."""
         return self.objects * _OBJECT_S + self.bytes * _BYTE_S + self.compressed_bytes * _COMPRESSED_BYTE_S
 
     @property
     def fingerprint(self) -> str:
-        """Differs after a client has changed something."""
+        """A hash of MinIO's data, which changes whenever a client changes something."""
         return f"{self._sum % 2**128:032x}"
 
     def add_to_fingerprint(self, *facts: object) -> None:
-        """Clusters store the fingerprint, so the facts must keep their form in all releases."""
+        """Add values to the fingerprint. Clusters store the fingerprint, so the values must have the same form in every
+        release."""
         self._sum += int.from_bytes(blake3(ascii(facts).encode()).digest(16))
 
 
 def survey(
     volume: Volume, buckets: Sequence[str] = (), *, users: bool = True, listings: Listings | None = None
 ) -> Survey:
-    """Walk `buckets`, by default all, and fill `listings`. Raises Refused (CannotRead, CannotRecord) and
-    Corrupt (Unreadable)."""
+    """Walk `buckets` (by default all) on MinIO's drives, fill `listings`, and return the results.
+
+    Raises Refused (CannotRead) if this process cannot read the files, Refused (CannotRecord) if a temporary file cannot
+    be written, and Corrupt (Unreadable) if too many drives cannot be listed.
+    """
     found = Survey(notes=[*volume.layout.notes], listings=listings)
     for name in () if buckets else volume.buckets(leftovers=True):
-        found.notes.append(f"{name}: a folder that most drives lack, which MinIO does not serve either")
+        found.notes.append(f"{name}: skipped a leftover folder that most drives lack; MinIO does not serve it either")
     for name in buckets or volume.buckets():
         versions = _add_bucket(found, volume, name)
         if listings:
@@ -123,7 +130,7 @@ def survey(
         else:
             deque(versions, 0)
     for header, example in found.headers_left_out.first.items():
-        found.notes.append(f"the header {header[:80]!r} is left out, for example of {example}")
+        found.notes.append(f"the header {header[:80]!r} is left out of the copies, for example from {example}")
     for path in user_files(volume):
         with contextlib.suppress(Corrupt):
             found.add_to_fingerprint(path, None if path.endswith("/format.json") else volume.system_file(path))
@@ -133,32 +140,44 @@ def survey(
         for what, reason in (*plan.losses.items(), *_unknown_sign_in(volume, plan)):
             found.losses.add(what, reason)
         found.notes += [f"{what}: {reason}" for what, reason in plan.notes.items()]
-        if not any(key.of_root for key in plan.keys.values()):  # nothing shows that MINIO_ROOT_USER is right
+        if not any(key.of_root for key in plan.keys.values()):  # no key confirms that MINIO_ROOT_USER is correct
             for name, parent in plan.of_other_roots.items():
-                remedy = "if that is MinIO's current root user, correct MINIO_ROOT_USER; otherwise the key is dead"
+                remedy = (
+                    "if that is MinIO's current root user, correct MINIO_ROOT_USER; "
+                    "otherwise the key does not work in MinIO either"
+                )
                 found.losses.add(f"key {name}", f"it belongs to {parent}; {remedy}")
     return found
 
 
 def fingerprint(volume: Volume) -> str:
-    """The fingerprint of a whole volume. Raises Refused (CannotRead) without the right to read it, and Corrupt
-    (Unreadable) if too many drives cannot be listed."""
+    """Return the fingerprint of all data on MinIO's drives.
+
+    Raises Refused (CannotRead) if this process may not read the files, and Corrupt (Unreadable) if too many drives
+    cannot be listed.
+    """
     return survey(volume, users=False).fingerprint
 
 
 def _unknown_sign_in(volume: Volume, plan: UserPlan) -> Iterator[tuple[str, str]]:
-    """The settings for sign-in that may give more permissions here than in MinIO, each with the reason."""
+    """Yield each sign-in setting that may grant more permissions in this cluster than in MinIO, with the reason."""
     stored: dict[str, str] = {}
-    with contextlib.suppress(Corrupt):  # the takeover names that loss
+    with contextlib.suppress(Corrupt):  # the takeover reports an unreadable configuration separately
         stored = volume.config()
     for name, value in stored.items():
         if name.startswith("MINIO_IDENTITY_") and not sections_of({name: value}):
-            yield f"the setting {name} of `mc admin config`", "it is unknown, and may limit who signs in"
+            yield (
+                f"the setting {name} of `mc admin config`",
+                "Trilith does not support this setting, which may restrict who can sign in",
+            )
     here = {name.lower(): name for name in (*DOCUMENTS, *plan.policies)}
     for issuer in openid_settings(Variables(volume.variables, stored))["oidc"]:
         for name in issuer.get("policies", ()):
             if (meant := here.get(name.lower())) and (meant != name or plan.is_missing(name)):
-                why = f"here that name means the policy {meant}, which these users lack in MinIO; correct the setting"
+                why = (
+                    f"in Trilith that name refers to the policy {meant}, which these users do not have in MinIO; "
+                    "correct the setting"
+                )
                 yield f"the role policy {name} of {issuer['issuer']}", why
 
 
@@ -170,7 +189,9 @@ def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
         settings = volume.bucket_settings(name)
         found.add_to_fingerprint(name, sorted(settings.documents.items()))
         if settings.unknown:
-            found.losses.add(f"settings of {name}", f"the settings {', '.join(settings.unknown)} are unknown")
+            found.losses.add(
+                f"settings of {name}", f"Trilith does not recognize the bucket settings {', '.join(settings.unknown)}"
+            )
     except Corrupt as error:
         found.losses.add(f"settings of {name}", error.message)
     ignored: dict[str, tuple[int, str]] = {}
@@ -180,8 +201,8 @@ def _add_bucket(found: Survey, volume: Volume, name: str) -> Iterator[Version]:
             count, example = ignored.get(key.ignored, (0, key.name))
             ignored[key.ignored] = count + 1, example
     for what, (count, example) in ignored.items():
-        more = f" and {counted(count - 1, 'more place')}" if count > 1 else ""
-        found.notes.append(f"{name}: {what}, which MinIO does not serve either, at {example}{more}")
+        more = f" and {counted(count - 1, 'other location')}" if count > 1 else ""
+        found.notes.append(f"{name}: skipped {what} at {example}{more}; MinIO does not serve them either")
 
 
 def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey) -> Iterator[Version]:
@@ -211,7 +232,7 @@ def _add_key(found: Survey, volume: Volume, bucket: BucketSurvey, key: StoredKey
     for one in () if stays else contents:
         _add_freed(found, one)
     if contents and not stays:
-        found.freed_small += _BLOCK_BYTES * len(contents[0].stored.shards)  # each drive's file about the key
+        found.freed_small += _BLOCK_BYTES * len(contents[0].stored.shards)  # one metadata file per drive
 
 
 def _add_freed(found: Survey, content: Object) -> None:

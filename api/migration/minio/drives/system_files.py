@@ -1,4 +1,5 @@
-"""Parses MinIO's files about buckets, pools and its configuration. Pure. All functions raise Corrupt (Unreadable)."""
+"""Parses MinIO's files for bucket settings, pools and server configuration. Does no I/O. All functions raise Corrupt
+(Unreadable) if a file has an unknown format."""
 
 import contextlib
 import re
@@ -20,13 +21,15 @@ _DOCUMENTS = {
     "encryption": ("EncryptionConfigXML", "bucket-encryption.xml"),
     "tagging": ("TaggingConfigXML", "tagging.xml"),
     "replication": ("ReplicationConfigXML", "replication.xml"),
-    "cors": ("CorsConfigXML", "cors.xml"),  # only Silo stores CORS rules
+    "cors": ("CorsConfigXML", "cors.xml"),  # only Silo, a fork of MinIO, stores CORS rules
     QUOTA: ("QuotaConfigJSON", "quota.json"),
 }
-"""By S3's query parameter: the field in `.metadata.bin`, and the file of releases that had no `.metadata.bin`."""
+"""Where MinIO stores each bucket setting, by S3 query parameter: the field in `.metadata.bin`, and the file name in
+releases that had no `.metadata.bin`."""
 
 _OTHER_FIELDS = re.compile(r"Name|Created|LockEnabled|.*UpdatedAt|BucketTargets.*")
-"""The additional fields in `.metadata.bin`. The setting `replication` names the targets."""
+"""The fields in `.metadata.bin` that can be ignored. The replication targets are reported with the setting
+`replication`."""
 
 _OF_OLD_LOCK = {
     "object-lock": b"<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled></ObjectLockConfiguration>",
@@ -40,17 +43,20 @@ _DEFAULTS = {
     "storage_class": {"standard": ""},
     "compression": {"enable": "off"},
 }
-"""The settings that clients notice. The other settings of these subsystems only tune MinIO."""
+"""The default values of MinIO's settings that affect clients, by subsystem. The other settings of these subsystems only
+tune MinIO."""
 
 _ADDRESSES = (
     *("endpoint", "endpoints", "url", "config_url", "server_addr", "address", "nsqd_address", "broker", "brokers"),
     *("connection_string", "dsn_string"),
 )
-"""A subsystem that calls another service is in effect only with one of these settings."""
+"""The names of the settings that contain the address of an external service. A subsystem that calls such a service is
+active only if one of them is set."""
 
 
 class BucketSettings(NamedTuple):
-    """`documents` has the settings that are set, by S3's query parameter. `unknown` names additional settings."""
+    """The settings of one MinIO bucket. `documents` contains the settings that are set, by S3 query parameter.
+    `unknown` lists the fields that were not recognized."""
 
     documents: dict[str, bytes]
     unknown: tuple[str, ...] = ()
@@ -75,7 +81,8 @@ class _Pools(msgspec.Struct):
 
 
 def bucket_settings(read: Callable[[str], bytes | None]) -> BucketSettings:
-    """The settings of a bucket. `read` returns one of MinIO's files about that bucket."""
+    """Parse the settings of a bucket. `read` returns the content of one of MinIO's files for that bucket, or None if
+    the file does not exist."""
     if (raw := read(".metadata.bin")) is None:
         return BucketSettings({name: found for name, (_, file) in _DOCUMENTS.items() if (found := read(file))})
     with _parsing(".metadata.bin"):
@@ -87,7 +94,7 @@ def bucket_settings(read: Callable[[str], bytes | None]) -> BucketSettings:
 
 
 def pools(raw: bytes) -> list[str]:
-    """The pools in `pool.bin` that have data, as MinIO's command line has named them."""
+    """Return the pools in `pool.bin` that are not decommissioned, as they were written on MinIO's command line."""
     with _parsing("pool.bin"):
         return [
             pool.folders for pool in _unpacked(raw, _Pools).pools if not (pool.removal and pool.removal.is_complete)
@@ -95,7 +102,7 @@ def pools(raw: bytes) -> list[str]:
 
 
 def config_variables(raw: bytes) -> dict[str, str]:
-    """The settings in `config.json` that are in effect, as MinIO's variables."""
+    """Return the active settings in `config.json`, converted to MinIO's environment variables."""
     with _parsing("config.json"):
         config = msgspec.json.decode(raw, type=dict[str, dict[str, list[_Setting] | None] | None])
     return {
@@ -116,7 +123,7 @@ def _in_effect(subsystem: str, values: dict[str, str]) -> dict[str, str]:
 
 def _unpacked[T](raw: bytes, shape: type[T]) -> T:
     if raw[:4] != b"\1\0\1\0":
-        raise ValueError(f"it begins with {raw[:4].hex()}")
+        raise ValueError(f"unexpected file header {raw[:4].hex()}")
     return msgspec.msgpack.decode(raw[4:], type=shape)
 
 

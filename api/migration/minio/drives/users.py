@@ -1,7 +1,7 @@
-"""Reads MinIO's users, groups, policies and keys from its drives, into the form of MinIO's own export.
+"""Reads MinIO's users, groups, policies and access keys from its drives, into the same structure as MinIO's IAM export.
 
-Silo, a fork of MinIO, deletes none of these files. It marks a file as `deleted`, and notes in `revokedBefore` when a
-user or group of that name was last deleted. Memberships, attachments and keys from before that time do not count.
+Silo, a fork of MinIO, never deletes these files. It marks a file as `deleted`, and records in `revokedBefore` when a
+user or group of that name was last deleted. Memberships, policy attachments and keys from before that time are ignored.
 """
 
 import hmac
@@ -37,17 +37,18 @@ _FOLDER = "config/iam"
 _ALL_BYTES_MAX = 256 * MIB
 
 _ISSUED_AFTER = "siloParentRevocation"
-"""A claim in a key's token. Its value is the `revokedBefore` that the key's user had when the key was made."""
+"""The claim in an access key's token that contains the `revokedBefore` time of the key's user, as it was when the key
+was created."""
 
 _CLAIMS = {
     *("accessKey", "parent", "exp", "tokenRevokeType"),
     *("policy", "sa-policy", "sessionPolicy", "sessionPolicy-extracted"),
 }
-"""The claims in the keys of MinIO's own users."""
+"""The known claims in the tokens of access keys that belong to MinIO's local users."""
 
 
 class _Record(Known, rename="camel", kw_only=True):
-    """The fields that all kinds of files may have. Only the files of users and groups have `revoked_before`."""
+    """The fields that any of MinIO's IAM files may have. Only the files of users and groups have `revoked_before`."""
 
     version: int = 0
     deleted: bool = False
@@ -62,8 +63,8 @@ class _Credentials(Known, rename="camel"):
     session_token: str = ""
     parent_user: str = ""
     expiration: str | None = None
-    groups: object = None  # MinIO asks the directory again
-    claims: object = None  # MinIO reads them from the token
+    groups: object = None  # ignored, because MinIO looks the groups up in the directory again
+    claims: object = None  # ignored, because MinIO reads the claims from the token
     name: str = ""
     description: str = ""
     comment: str = ""
@@ -84,7 +85,8 @@ class _Mapping(_Record):
 
 
 class _Policy(_Record):
-    """The document keeps its empty elements, so it is not read through this class."""
+    """The fields of a policy file. The policy document is decoded separately, because this class would drop its empty
+    elements."""
 
     format: int = field(name="Version", default=0)
     policy: object = field(name="Policy", default=None)
@@ -93,7 +95,7 @@ class _Policy(_Record):
 
 
 class _Revocations:
-    """When each user and group was last deleted, in nanoseconds, and which of them are deleted for good."""
+    """Tracks when each user and group was last deleted (in nanoseconds), and which of them have not been recreated."""
 
     def __init__(self) -> None:
         self._times: dict[str, int] = {}
@@ -104,14 +106,18 @@ class _Revocations:
         self._deleted |= {holder} if record.deleted else set()
 
     def void(self, holder: str, granted_ns: int) -> bool:
-        """Whether a grant to a holder such as `user ann` is void, because the holder was deleted after that grant."""
+        """Return whether a grant to a user or group, such as `user ann`, is invalid because that user or group was
+        deleted after the grant."""
         revoked_ns = self._times.get(holder, 0)
         return holder in self._deleted or (revoked_ns != 0 and granted_ns <= revoked_ns)
 
 
 def plan_users(volume: Volume, default_root: str) -> UserPlan:
-    """The plan for the users of a volume. `default_root` is the root user if MinIO's variables name none. It is empty
-    unless the variables are known to be all that MinIO had."""
+    """Read the users on MinIO's drives, and return the plan for importing them.
+
+    `default_root` is the name of the root user if MinIO's variables do not specify one. Pass an empty string unless the
+    variables are known to be MinIO's complete environment.
+    """
     try:
         variables = Variables(volume.variables, volume.config())
         uses_ldap = bool(ldap_settings(variables)) if default_root else stated_ldap(variables)
@@ -121,7 +127,8 @@ def plan_users(volume: Volume, default_root: str) -> UserPlan:
 
 
 def user_files(volume: Volume) -> Iterator[str]:
-    """The paths of the files about users, without temporary keys. The path of an unreadable folder ends in a slash."""
+    """Yield the paths of MinIO's IAM files, except those of temporary credentials. An unreadable folder is yielded with
+    a trailing slash."""
     for key in volume.drives.keys(f"{SYSTEM}/{_FOLDER}"):
         is_folder = key.name.endswith("/") and not any(version.damage for version in key.versions)
         if key.versions and not is_folder and not key.name.startswith("sts/"):
@@ -129,19 +136,20 @@ def user_files(volume: Volume) -> Iterator[str]:
 
 
 def read_users(volume: Volume) -> Export:
-    """Everything that can be read. A file of an unknown kind may deny anything, so it makes all users unreadable."""
+    """Read all readable users, groups, policies and access keys. A file of an unknown kind could deny anything, so it
+    makes all users count as unreadable."""
     files: list[tuple[_Kind, str, bytes]] = []
     found: defaultdict[str, dict[str, Any]] = defaultdict(dict)
     total, revocations = 0, _Revocations()
     for path in user_files(volume):
         matches = ((kind, match) for kind in _KINDS if (match := re.fullmatch(f"{_FOLDER}/{kind.path}", path)))
         if (matched := next(matches, None)) is None:
-            return _nobody(f"{SYSTEM}/{path} is unknown, or cannot be listed")
+            return _nobody(f"{SYSTEM}/{path} is not a known kind of IAM file, or cannot be listed")
         kind, name = matched[0], matched[1][1]
         try:
             raw = volume.secret_file(path) or b""
             if (total := total + len(raw)) > _ALL_BYTES_MAX:
-                return _nobody(f"their files have more than {_ALL_BYTES_MAX} bytes")
+                return _nobody(f"MinIO's IAM files are larger than {_ALL_BYTES_MAX} bytes in total")
             if (version := msgspec.json.decode(raw, type=_Versioned).version) > 1:
                 return _nobody(f"{SYSTEM}/{path} has the unknown format {version}")
             files += [(kind, name, raw)] if kind.field else []
@@ -159,7 +167,10 @@ def read_users(volume: Volume) -> Export:
 
 
 def _nobody(reason: str) -> Export:
-    also = "users of OpenID Connect get the built-in policies, also where MinIO had other policies of those names"
+    also = (
+        "OpenID Connect users therefore get the built-in policies, even if MinIO had redefined policies with those "
+        "names"
+    )
     return Export(unreadable={"all users": f"{reason}; {also}"})
 
 
@@ -168,7 +179,7 @@ class _Versioned(msgspec.Struct):
 
 
 class _File(NamedTuple):
-    """A file to parse. `holder` is the user or group that it is about, such as `user ann`."""
+    """An IAM file to parse. `holder` is the user or group that the file describes, such as `user ann`."""
 
     holder: str
     raw: bytes
@@ -182,12 +193,16 @@ def _user(file: _File) -> ExportedUser | None:
     if record.deleted:
         return None
     if found.parent_user or found.session_token or nanoseconds(found.expiration):
-        raise ValueError("it has a parent, a token or an expiry, which only keys have")
+        raise ValueError("the user's record has a parent, a token or an expiry, which only access keys may have")
     return ExportedUser(found.secret_key, "enabled" if found.status in ("", "on", "enabled") else "disabled")
 
 
 def _key(file: _File) -> ExportedKey | None:
-    """The key's policy is in its token. The key's own secret signs the token; in old releases, root's password."""
+    """Parse the file of an access key (service account), and return None if the key is deleted or revoked.
+
+    The key's policy is stored in its token. The token is signed with the key's own secret, or in old releases with the
+    root password.
+    """
     if (record := decode_known(file.raw, _Identity)).deleted:
         return None
     found = record.credentials
@@ -196,7 +211,7 @@ def _key(file: _File) -> ExportedKey | None:
     if urlsafe_b64decode(f"{signature}==") not in (
         hmac.digest(one.encode(), signed.encode(), "sha512") for one in secrets
     ):
-        raise ValueError("its token is signed neither with its secret key nor with MINIO_ROOT_PASSWORD")
+        raise ValueError("the key's token is not signed with its secret key or with MINIO_ROOT_PASSWORD")
     claims = msgspec.json.decode(urlsafe_b64decode(f"{signed.partition('.')[2]}=="), type=dict[str, Any])
     if file.revocations.void(f"user {found.parent_user}", nanoseconds(str(claims.pop(_ISSUED_AFTER, ""))) + 1):
         return None
@@ -210,14 +225,15 @@ def _key(file: _File) -> ExportedKey | None:
         expiration=found.expiration,
     )
     if claims.get("parent") != key.parent:
-        raise ValueError("its token names another user, so MinIO refuses it too")
+        raise ValueError("the key's token belongs to a different user, so MinIO rejects the key too")
     if not key.is_external and (unknown := claims.keys() - _CLAIMS):
-        raise ValueError(f"its token has the unknown claim {min(unknown)[:80]!r}")
+        raise ValueError(f"the key's token has the unknown claim {min(unknown)[:80]!r}")
     return key
 
 
 def _policy(file: _File) -> dict[str, Any] | None:
-    """Old releases store the bare document."""
+    """Return the policy document in a file, or None if the policy is deleted. Old releases store the document without a
+    wrapper."""
     found = msgspec.json.decode(file.raw, type=dict[str, Any])
     if "Policy" in found and decode_known(file.raw, _Policy).deleted:
         return None
@@ -241,8 +257,12 @@ def _mapping(file: _File) -> tuple[str, ...] | None:
 
 
 class _Kind(NamedTuple):
-    """A kind of file. `field` is its place in `Export`, and empty for a file that gives and takes no permissions.
-    `parse` returns None for what is deleted, and raises ValueError or msgspec.DecodeError for what cannot be read."""
+    """A kind of IAM file, and how to parse it.
+
+    `field` is the attribute of `Export` that receives the result. It is empty for a file that does not affect
+    permissions. `parse` returns None for a deleted item, and raises ValueError or msgspec.DecodeError if the file is
+    invalid.
+    """
 
     path: str
     field: str = ""
@@ -261,4 +281,5 @@ _KINDS = (
     _Kind(r"policydb/sts-users/(.+)\.json", "external", "policies of external user"),
     _Kind(r"(format\.json|policydb/service-accounts/.+|.*\.DS_Store)"),
 )
-"""In the order of reading: the revocations of users and groups must be known before the files that they make void."""
+"""The kinds of IAM files, in the order in which they are parsed. The deletions of users and groups must be known before
+the files that they invalidate."""

@@ -1,4 +1,4 @@
-"""All folders of one MinIO, with the variables that it was started with."""
+"""A volume: all drives of one MinIO deployment, together with the environment variables that MinIO was started with."""
 
 import hashlib
 import re
@@ -21,23 +21,27 @@ from cluster.errors import Corrupt, Refused
 from cluster.limits import MIB
 
 DEFAULT_ROOT = "minioadmin"
-"""MinIO's root user and its password, if no variable names them."""
+"""The name and the password of MinIO's root user if no environment variable sets them."""
 
 _SYSTEM_FILE_BYTES_MAX = 16 * MIB
 _BUCKET = re.compile(r"(?!minio$)[A-Za-z0-9][A-Za-z0-9._:-]{1,61}[A-Za-z0-9]")
-"""The names of the folders that MinIO serves as buckets."""
+"""Matches the folder names that MinIO serves as buckets."""
 
 
 class Volume:
-    """MinIO's folders, in any order. Some may be missing. It keeps no file open, and is thread-safe.
+    """Read access to the drives of one MinIO deployment. It keeps no file open, and is thread-safe.
 
-    `root_user` and `root_password` are empty if the variables lack them. The methods raise Corrupt (Unreadable).
+    The folders may be given in any order, and some may be missing. `root_user` and `root_password` are empty if the
+    variables do not set them. The methods raise Corrupt (Unreadable) if the data cannot be read.
     """
 
     def __init__(self, folders: Sequence[Path], variables: Mapping[str, str]) -> None:
-        """Raises Refused if a variable is not valid (BadConfig), or if the folders are not enough drives of one known
-        MinIO (NotMinio, UnknownFormat, MixedDeployments, TooFewDrives). Raises OSError for a file that a variable
-        names."""
+        """Read the layout of the folders, and the credentials from the variables.
+
+        Raises Refused (BadConfig) if a variable is invalid, and Refused (NotMinio, UnknownFormat, MixedDeployments,
+        TooFewDrives) unless the folders are enough drives of one supported MinIO deployment. Raises OSError if a file
+        that a variable refers to cannot be read.
+        """
         self.variables = variables
         self._given = given = Variables(variables)
         self.root_user = given.secret("ROOT_USER", "ACCESS_KEY") or docker_secret("access_key")
@@ -53,7 +57,8 @@ class Volume:
             self._require_all_pools()
 
     def buckets(self, *, leftovers: bool = False) -> list[str]:
-        """The names of the buckets, or of the `leftovers` that deleted buckets have on a few drives."""
+        """Return the names of the buckets. With `leftovers`, return instead the folders that deleted buckets have left
+        on a few drives."""
         folders = self.drives.folders()
         return sorted(name for name, exists in folders.items() if exists != leftovers and _BUCKET.fullmatch(name))
 
@@ -61,28 +66,29 @@ class Volume:
         return system_files.bucket_settings(lambda name: self.system_file(f"buckets/{bucket}/{name}"))
 
     def object(self, bucket: str, key: str, stored: StoredVersion) -> Object | None:
-        """A version as a client sees it; None for a delete marker."""
+        """Return a stored version as a client would see it, or None for a delete marker."""
         if reason := stored.damage or unsupported(stored.internal):
             raise Corrupt("Unreadable", reason)
         return None if stored.marker else Object(bucket, key, stored, self.master_key)
 
     def config(self) -> dict[str, str]:
-        """What `mc admin config` has set, as the variables of MinIO that mean the same."""
+        """Return the settings made with `mc admin config`, as the equivalent MinIO environment variables."""
         raw = self.secret_file("config/config.json")
         return {} if raw is None else system_files.config_variables(raw)
 
     def cors_origins(self) -> list[str]:
-        """The origins that a variable or `mc admin config` allows; none if MinIO has its default."""
+        """Return the CORS origins that an environment variable or `mc admin config` allows. The list is empty if MinIO
+        uses its default."""
         return self._given.items(name := "API_CORS_ALLOW_ORIGIN") or Variables(self.config()).items(name)
 
     def system_file(self, name: str) -> bytes | None:
-        """The verified content of an object in `.minio.sys`; None if it does not exist."""
+        """Return the verified content of an object in `.minio.sys`, or None if it does not exist."""
         versions = self.drives.key(SYSTEM, name).versions
         try:
             if not versions or (found := self.object(SYSTEM, name, versions[0])) is None:
                 return None
             if found.size > _SYSTEM_FILE_BYTES_MAX:
-                raise Corrupt("Unreadable", f"it has {found.size} bytes; the limit is {_SYSTEM_FILE_BYTES_MAX}")
+                raise Corrupt("Unreadable", f"the file has {found.size} bytes; the limit is {_SYSTEM_FILE_BYTES_MAX}")
             content = b"".join(found.content())
             is_right = hashlib.md5(content, usedforsecurity=False).hexdigest() == found.etag
             return content if is_right else b"".join(found.content(Check.HASHES))
@@ -90,7 +96,8 @@ class Volume:
             raise Corrupt("Unreadable", f"{SYSTEM}/{name}: {error.message}") from None
 
     def secret_file(self, name: str) -> bytes | None:
-        """As `system_file`, for JSON that may be encrypted with the master key or with the root user's password."""
+        """Return the content of a JSON file in `.minio.sys`, or None if it does not exist. The file is decrypted if it
+        is encrypted with the master key or with the root password."""
         if (raw := self.system_file(name)) is None or raw.decode(errors="ignore").encode() == raw:
             return raw
         try:
@@ -100,20 +107,23 @@ class Volume:
         except ValueError as error:
             reason = str(error)
         except Refused:
-            reason = "it is damaged, or encrypted with another MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
+            reason = "the file is damaged, or was encrypted with a different MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
         raise Corrupt("Unreadable", f"{SYSTEM}/{name}: {reason}")
 
     def _require_all_pools(self) -> None:
-        """Raises Refused (TooFewDrives) if a whole pool is missing. Only `pool.bin` shows that, because a drive's
-        `format.json` describes the drive's own pool alone."""
+        """Check that the folders include all of MinIO's pools, and raise Refused (TooFewDrives) if a pool is missing.
+
+        Only `pool.bin` lists all pools, because a drive's `format.json` describes only its own pool.
+        """
         try:
             pools = system_files.pools(raw) if (raw := self.system_file("pool.bin")) else []
         except Corrupt as error:
-            note = f"it is unknown whether MinIO has further pools: {error.message}"
+            note = f"cannot determine whether MinIO has additional pools: {error.message}"
             self.layout = replace(self.layout, notes=(*self.layout.notes, note))
             return
         if len(pools) > self.layout.pools:
             message = (
-                f"MinIO has {len(pools)} pools ({' '.join(pools)[:400]}), and the folders have {self.layout.pools}"
+                f"MinIO has {len(pools)} pools ({' '.join(pools)[:400]}), but the given folders include only "
+                f"{self.layout.pools}"
             )
             raise Refused("TooFewDrives", message)

@@ -1,4 +1,5 @@
-"""Imports a volume: first MinIO's master key and its users, because objects and bucket policies name them."""
+"""Imports the data on MinIO's drives. The master key's name and the users are imported first, because objects and
+bucket policies refer to them."""
 
 from collections.abc import Callable
 from typing import NamedTuple
@@ -17,8 +18,12 @@ from cluster.text import counted
 
 
 class Outcome(NamedTuple):
-    """`losses` has the objects, buckets, users and keys that are not carried over, and `notes` everything else that
-    differs. `unverified` counts the copies that nothing could verify. `created` counts users, keys and so on."""
+    """The result of importing MinIO's drives.
+
+    `losses` lists the objects, buckets, users and keys that were not imported, and `notes` all other differences.
+    `unverified` counts the copies that could not be verified. `created` counts the created users, keys, groups and
+    policies.
+    """
 
     losses: Names
     notes: list[str]
@@ -37,11 +42,14 @@ def import_surveyed(
     root: str | None,
     before_objects: Callable[[Names], None] = lambda _: None,
 ) -> Outcome:
-    """Import the buckets of a survey. A repeated call continues an interrupted one. `report` gets the outcome too.
+    """Import the buckets that a survey has found. Calling it again resumes an interrupted import. The outcome is also
+    added to `report`.
 
-    `root` is the `default_root` of `plan_users`, or None to import no users. `before_objects` gets the losses that are
-    known before the first object is copied. Raises the errors that are not about one
-    object or user: the cluster is unavailable or full, or MinIO's files may not be read.
+    `root` is passed to `plan_users` as `default_root`, or is None to skip the users. `before_objects` is called with
+    the losses that are known before the first object is copied.
+
+    Raises errors that are not specific to one object or user: the cluster is unavailable or full, or MinIO's files may
+    not be read.
     """
     notes, losses, created = _add_named_key(volume, operator), dict(found.losses.first), {}
     if root is not None:
@@ -54,8 +62,8 @@ def import_surveyed(
     plan = Plan([BucketPlan(each.name, each.objects, each.bytes) for each in found.buckets])
     run_import(source_of(volume, found.listings), access, [each.name for each in found.buckets], options, report, plan)
     if not report.is_complete and not report.failed.count + report.conflicts.count:
-        losses["the final count"] = (
-            f"this cluster has {report.count.present:,} of {counted(report.count.source, 'object')}"
+        losses["the final object count"] = (
+            f"this cluster has only {report.count.present:,} of {counted(report.count.source, 'object')}"
         )
     for what, reason in losses.items():
         report.add_failed(what, reason)
@@ -68,12 +76,13 @@ def import_surveyed(
 
 
 def _add_named_key(volume: Volume, operator: Access) -> list[str]:
-    """Create a key with the name of MinIO's key, which every user may use, as in MinIO. Returns its refusal."""
+    """Create an encryption key with the name of MinIO's master key. Every user may use it, as in MinIO. Return a report
+    line if the cluster refuses."""
     if not (name := volume.master_key.name):
         return []
     try:
         with Client(operator) as client, suppress_refused("NamedKeyExists"):
             client.send_json("POST", "/kms", {"name": name, "users": ["*"]}).body()
     except Refused as error:
-        return [f"the key {name} of SSE-KMS: {error.message}"]
+        return [f"the SSE-KMS key {name} was not created: {error.message}"]
     return []

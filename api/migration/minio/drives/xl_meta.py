@@ -1,4 +1,4 @@
-"""Parses `xl.meta`, the file in which one drive has all versions of a key, and the shards of small versions."""
+"""Parses `xl.meta`, the file in which a MinIO drive stores all versions of a key, and the shards of small versions."""
 
 import contextlib
 import io
@@ -15,20 +15,21 @@ from cluster.errors import UNDECODABLE, Corrupt
 from cluster.limits import MIB
 
 METADATA_BYTES_MAX = 64 * MIB
-"""Without the shards. That is enough for about 150,000 versions of one key."""
+"""The size limit for the metadata in an `xl.meta`, excluding inline shards. It is enough for about 150,000 versions of
+one key."""
 
 VERSIONS_MAX = 200_000
 SET_DRIVES_MAX = 16
 
 _BLOCK_BYTES_MAX = 10 * MIB
-"""MinIO's blocks have 1 MiB, and had 10 MiB until 2021."""
+"""The largest erasure block size. MinIO's blocks are 1 MiB, and were 10 MiB until 2021."""
 
 _MINORS = {b"XL2 1   ": 0} | {b"XL2 \1\0%c\0" % minor: minor for minor in (1, 2, 3)}
 _INNER_FORMAT_MAX = 3
 
 _BIN, _STR, _MAP = {0xC4: 1, 0xC5: 2, 0xC6: 4}, {0xD9: 1, 0xDA: 2, 0xDB: 4}, {0xDE: 2, 0xDF: 4}
 _INT = {0xCC: 1, 0xCD: 2, 0xCE: 4, 0xD1: 2, 0xD2: 4}
-"""For the tags of msgpack, the size of the number that follows."""
+"""Maps each msgpack integer tag to the size in bytes of the number that follows it."""
 
 type _Id = Annotated[bytes, Meta(min_length=16, max_length=16)]
 type _Natural = Annotated[int, Meta(ge=0, le=2**63 - 1)]
@@ -52,8 +53,8 @@ class _Object(_Marker, kw_only=True):
     stored_sizes: list[_Natural] = field(name="PartSizes")
     sizes: list[int] | None = field(name="PartASizes", default=None)
     stored_bytes: int = field(name="Size")
-    metadata: dict[str, Raw] | None = field(name="MetaUsr", default=None)  # a value need not be UTF-8
-    shard: int = field(name="EcIndex", default=0)  # wrong after a copy of an object onto itself
+    metadata: dict[str, Raw] | None = field(name="MetaUsr", default=None)  # raw: may not be UTF-8
+    shard: int = field(name="EcIndex", default=0)  # unreliable after an object is copied onto itself
     part_etags: Raw = field(name="PartETags", default=Raw())
     part_indexes: Raw = field(name="PartIdx", default=Raw())
 
@@ -74,7 +75,8 @@ _decode_body = msgspec.msgpack.Decoder(_Body).decode
 
 
 class Entry(NamedTuple):
-    """A version on one drive, with the number of the drive's shard, and the shard's offset if it is in `xl.meta`."""
+    """A version in one drive's `xl.meta`, with the number of that drive's shard. `offset` is the shard's position if it
+    is stored inline in `xl.meta`."""
 
     version: StoredVersion
     shard: int
@@ -82,9 +84,9 @@ class Entry(NamedTuple):
 
 
 def parse(file: BinaryIO, place: int = 0) -> list[Entry]:
-    """The versions in the file, the newest first. `place` is the drive's index in its set.
+    """Return the versions in an `xl.meta`, newest first. `place` is the drive's index in its erasure set.
 
-    Raises Corrupt (BadMetadata) and OSError.
+    Raises Corrupt (BadMetadata) if the file is damaged or has an unknown format, and OSError if it cannot be read.
     """
     try:
         bodies = _bodies(file)
@@ -96,32 +98,33 @@ def parse(file: BinaryIO, place: int = 0) -> list[Entry]:
 
 def _bodies(file: BinaryIO) -> list[_Body]:
     if (minor := _MINORS.get(magic := file.read(8))) is None:
-        raise ValueError(f"it has the unknown format {magic!r}" if magic else "it is empty")
+        raise ValueError(f"the file has the unknown format {magic!r}" if magic else "the file is empty")
     size = _number(file, _BIN) if minor else file.seek(0, os.SEEK_END) - file.seek(8)
     if size > METADATA_BYTES_MAX:
-        raise ValueError(f"it has {size} bytes of metadata; the limit is {METADATA_BYTES_MAX}")
+        raise ValueError(f"the file has {size} bytes of metadata; the limit is {METADATA_BYTES_MAX}")
     raw = file.read(size)
     if minor >= 2 and _number(file, _INT, range(0x80)) != xxh64_intdigest(raw) & 0xFFFFFFFF:
-        raise ValueError("it does not match its checksum")
+        raise ValueError("the metadata does not match its checksum")
     if minor < 3:
         return msgspec.msgpack.decode(raw, type=_OldMetadata).bodies[::-1]
     inner = io.BytesIO(raw)
     *formats, count = (_number(inner, _INT, range(0x80)) for _ in range(3))
     if max(formats) > _INNER_FORMAT_MAX:
-        raise ValueError(f"its versions have the unknown format {formats[0]}.{formats[1]}")
+        raise ValueError(f"the versions in the file have the unknown format {formats[0]}.{formats[1]}")
     if count > VERSIONS_MAX:
-        raise ValueError(f"it has {count} versions; the limit is {VERSIONS_MAX}")
+        raise ValueError(f"the file has {count} versions; the limit is {VERSIONS_MAX}")
     bodies = []
     for _ in range(count):
-        inner.read(_number(inner, _BIN))  # the header only repeats parts of the body
+        inner.read(_number(inner, _BIN))  # skip the version's header, which only repeats parts of its body
         bodies.append(_decode_body(inner.read(_number(inner, _BIN))))
     if inner.read(1):
-        raise ValueError(f"it has more than its {count} versions")
+        raise ValueError(f"the file has unexpected data after its {count} versions")
     return bodies
 
 
 def _inline_offsets(file: BinaryIO, versions: int) -> dict[str, int]:
-    """Where the shards begin. No checksum covers this map, and damage in it only makes the later shards missing."""
+    """Return the file offset of each inline shard. No checksum covers this map, so damage is not an error, and only
+    makes the later shards count as missing."""
     offsets = {}
     with contextlib.suppress(ValueError):
         count = _number(file, _MAP, range(0x80, 0x90)) if file.read(1) == b"\1" else 0
@@ -133,20 +136,24 @@ def _inline_offsets(file: BinaryIO, versions: int) -> dict[str, int]:
 
 
 def _number(file: BinaryIO, tags: dict[int, int], short: range = range(0)) -> int:
-    """A number or a length of msgpack. The tags in `short` have the number in themselves."""
+    """Read a msgpack integer or length. The tags in the range `short` encode the number in the tag byte itself."""
     if tag := file.read(1):
         if tag[0] in short:
             return tag[0] - short.start
         if (size := tags.get(tag[0])) and len(raw := file.read(size)) == size:
             return int.from_bytes(raw)
-    raise ValueError("it is cut off or damaged")
+    raise ValueError("the file is truncated or damaged")
 
 
 def _entry(body: _Body, offsets: dict[str, int], place: int) -> Entry:
     if (found := {1: body.content, 2: body.marker}.get(body.kind)) is None:
         if body.kind != 3:
             raise ValueError(f"a version has the unknown type {body.kind}")
-        return Entry(StoredVersion(damage="it has the format V1Obj of releases before July 2020"), 0, None)
+        return Entry(
+            StoredVersion(damage="the version has the unsupported format V1Obj of MinIO releases before July 2020"),
+            0,
+            None,
+        )
     version_id = _uuid(found.id) if any(found.id) else NULL
     entries = [(name, value or b"") for name, value in (found.internal or {}).items()]
     if not isinstance(found, _Object):
@@ -154,7 +161,10 @@ def _entry(body: _Body, offsets: dict[str, int], place: int) -> Entry:
     if (found.code, found.hash) != (1, 1):
         raise ValueError(f"a version has the unknown algorithms EcAlgo {found.code}, CSumAlgo {found.hash}")
     if sorted(found.distribution) != [*range(1, found.data + found.parity + 1)] or place >= len(found.distribution):
-        raise ValueError(f"a version does not give each drive one of its {found.data + found.parity} shards")
+        raise ValueError(
+            f"a version's shard distribution does not assign one of its {found.data + found.parity} shards to each "
+            "drive"
+        )
     entries += [(name, _string(value)) for name, value in (found.metadata or {}).items()]
     coding, folder = Coding(found.data, found.parity, found.block_bytes), _uuid(found.data_folder)
     metadata, internal = split_metadata(entries)
@@ -174,7 +184,7 @@ def _parts(found: _Object) -> tuple[Part, ...]:
 def _string(raw: Raw) -> bytes:
     encoded = bytes(raw)
     if encoded[0] not in _STR and not 0xA0 <= encoded[0] < 0xC0:
-        raise ValueError("a header is not text")
+        raise ValueError("a stored header value is not a string")
     return encoded[1 + _STR.get(encoded[0], 0) :]
 
 

@@ -1,1 +1,2 @@
-"""`trilith server`: turns the arguments and variables of `minio server` into a `HostSpec` and settings."""
+"""Implements `trilith server`, which converts the arguments and variables of `minio server` into a `HostSpec` and
+settings."""

@@ -10,7 +10,8 @@ from cluster.typed_files import read_text
 
 
 class Arguments(msgspec.Struct, frozen=True):
-    """The command line. `words` name the folders, and `file` is the YAML file."""
+    """The command line of `trilith server`. `words` are the folder arguments, and `file` is the YAML file given with
+    `--config`."""
 
     words: tuple[str, ...]
     address: str | None
@@ -29,7 +30,7 @@ class _Pool(msgspec.Struct):
 
 
 class ServerFile(msgspec.Struct, rename="kebab"):
-    """The file of `--config`, in version 1 or 2."""
+    """The YAML file of `minio server --config`, in format version 1 or 2."""
 
     address: str = ""
     console_address: str = ""
@@ -48,18 +49,19 @@ class ServerFile(msgspec.Struct, rename="kebab"):
 
 
 def read_server_file(file: Path) -> ServerFile:
-    """Raises Refused (BadConfig) if the file is not valid. The file has a password, so the message quotes none of
-    it."""
-    import yaml  # type: ignore[import-untyped, unused-ignore]  # other servers would keep it in memory
+    """Read the YAML file of `--config`. Raises Refused (BadConfig) if the file is invalid. The message never quotes the
+    file, because it contains a password."""
+    import yaml  # type: ignore[import-untyped, unused-ignore] # imported late to save memory
 
     try:
-        found = msgspec.convert(yaml.load(read_text(file), yaml.BaseLoader), ServerFile)  # noqa: S506 - only text
+        # BaseLoader creates only strings.
+        found = msgspec.convert(yaml.load(read_text(file), yaml.BaseLoader), ServerFile)  # noqa: S506
     except (yaml.YAMLError, RecursionError):
-        raise Refused("BadConfig", f"{file} is not YAML") from None
+        raise Refused("BadConfig", f"{file} is not valid YAML") from None
     except msgspec.ValidationError as error:
         raise Refused("BadConfig", f"{file}: {error}") from None
     if not found.folders:
-        raise Refused("BadConfig", f"{file} has no pools")
+        raise Refused("BadConfig", f"{file} does not list any folders under `pools`")
     if found.options:
-        say(f"the options for FTP and SFTP in {file} are not used")
+        say(f"the FTP and SFTP options in {file} are ignored")
     return found

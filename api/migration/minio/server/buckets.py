@@ -1,4 +1,4 @@
-"""The buckets that `trilith server` creates at its start."""
+"""Creates the buckets that `trilith server` is asked to create at startup, and sets their anonymous access."""
 
 from fnmatch import fnmatchcase
 from typing import Any
@@ -20,22 +20,27 @@ _ON_OBJECTS = {
     "upload": ("AbortMultipartUpload", "DeleteObject", "ListMultipartUploadParts", "PutObject"),
 }
 MODES = {"none": (), "private": (), "download": ("download",), "upload": ("upload",), "public": ("download", "upload")}
-"""What everybody may do after `mc anonymous set MODE`."""
+"""The kinds of anonymous access that each mode of `mc anonymous set MODE` grants."""
 
 
 def default_buckets(variables: Variables) -> dict[str, str]:
-    """The mode of each bucket in MINIO_DEFAULT_BUCKETS. Raises Refused (BadConfig, InvalidBucketName)."""
+    """Return the anonymous access mode of each bucket in MINIO_DEFAULT_BUCKETS. Raises Refused (BadConfig) for an
+    unknown mode, and Refused (InvalidBucketName) for an invalid name."""
     found = {}
     for item in variables.items("DEFAULT_BUCKETS", ",; "):
         name, _, mode = item.partition(":")
         if mode and mode not in MODES:
-            raise Refused("BadConfig", f"MINIO_DEFAULT_BUCKETS has {item!r}; the modes are {', '.join(MODES)}")
+            raise Refused(
+                "BadConfig",
+                f"MINIO_DEFAULT_BUCKETS has an unknown mode in {item!r}; the valid modes are {', '.join(MODES)}",
+            )
         found[check_bucket(name)] = mode or "none"
     return found
 
 
 def make_bucket(client: Client, name: str, mode: str) -> bool:
-    """Create a bucket, and return whether it is new. An existing bucket keeps its policy. Raises TrilithError."""
+    """Create a bucket with an anonymous access mode, and return whether it is new. An existing bucket keeps its policy.
+    Raises TrilithError if a request fails."""
     with suppress_refused("NoSuchBucket"):
         client.call("GET", bucket_path(name)).body()
         return False
@@ -48,9 +53,10 @@ def make_bucket(client: Client, name: str, mode: str) -> bool:
 
 
 def with_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) -> list[Statement]:
-    """The statements of a bucket's policy after `mc anonymous set MODE BUCKET/PREFIX`. Pure.
+    """Return the statements that a bucket policy has after `mc anonymous set MODE BUCKET/PREFIX`. Does no I/O.
 
-    Raises Refused (InvalidArgument) if another statement of the policy makes the prefix more public than the mode says.
+    Raises Refused (InvalidArgument) if another statement of the policy makes the prefix more public than the mode
+    allows.
     """
     former = [one for each in MODES for one in _statements(bucket, prefix, each)]
     kept = [one for one in statements if {name: one[name] for name in one.keys() - {"Sid"}} not in former]
@@ -59,7 +65,10 @@ def with_mode(statements: list[Statement], bucket: str, prefix: str, mode: str) 
         resources = one.get("Resource", "*")
         for resource in [resources] if isinstance(resources, str) else resources:
             if is_public and mode != "public" and fnmatchcase(f"arn:aws:s3:::{bucket}/{prefix}*", resource):
-                message = f"the policy of {bucket} also opens {resource}; replace it by `mc anonymous set-json`"
+                message = (
+                    f"the policy of {bucket} has another statement that makes {resource} public; "
+                    "replace the policy with `mc anonymous set-json`"
+                )
                 raise Refused("InvalidArgument", message)
     return kept + _statements(bucket, prefix, mode)
 

@@ -1,4 +1,4 @@
-"""The folders of `trilith server`: their names on the command line, and what they have before the start."""
+"""Parses the folder arguments of `trilith server`, and inspects what the folders contain before the server starts."""
 
 import os
 import re
@@ -28,51 +28,57 @@ from cluster.local.takeover import MINIO_NAME, cluster_folder, has_cluster, may_
 from cluster.twin_files import disks_below
 from cluster.work_folder import INNER_NAME
 
-_IN_EVERY_IMAGE = (*range(100), 65534)  # the user ids of accounts such as `www-data` and `nobody`
+_IN_EVERY_IMAGE = (*range(100), 65534)  # ids of standard accounts, such as `www-data` and `nobody`
 _URL = re.compile(r"https?://(([^/]+?)(?::[0-9]+)?)(/.+)")
 _OWN = re.compile(rf"(meta|chunk)-[0-9]+(\..*)?|{ASIDE}-.*|{RUN_NAME}|lost\+found|\..*")
 
 
 def expand(words: Iterable[str]) -> list[Path]:
-    """The absolute folders that words such as `/data{1...4}` name. Raises Refused (BadFolder)."""
+    """Expand folder arguments such as `/data{1...4}` into absolute paths. Raises Refused (BadFolder) if the folders are
+    invalid, overlap or are too many."""
     names = islice(chain.from_iterable(map(expand_ranges, words)), HOST_DISKS_MAX + 1)
     folders = [outer_folder(_resolved(name)) for name in _paths([*names])]
     if len(folders) > HOST_DISKS_MAX:
-        raise Refused("BadFolder", f"a host has at most {HOST_DISKS_MAX} folders")
+        raise Refused("BadFolder", f"too many folders: a host can have at most {HOST_DISKS_MAX}")
     for folder in folders:
         if sum(map(folder.is_relative_to, folders)) > 1:
-            raise Refused("BadFolder", f"{folder} is given twice, or is inside another of the folders")
+            raise Refused("BadFolder", f"{folder} is specified twice, or is inside another of the specified folders")
     return folders
 
 
 def _resolved(name: str) -> Path:
-    """The absolute path with its links resolved. If its drive hangs, the links stay."""
+    """Return the absolute path with symbolic links resolved. If the drive does not respond, the links are left
+    unresolved."""
     found = [Path(os.path.abspath(name))]
     Access().start(lambda: found.append(Path(name).resolve())).wait(HANG_S)
     return found[-1]
 
 
 def _paths(names: list[str]) -> list[str]:
-    """The paths in the names. MinIO also takes the folders of its own host as URLs."""
+    """Return the folder paths in the arguments. Like MinIO, this also accepts URLs that refer to folders on this
+    host."""
     if not any("://" in name for name in names):
         return names
     urls = [*filter(None, map(_URL.fullmatch, names))]
     if len(urls) < len(names) or len({url[1] for url in urls}) > 1 or not is_this_host(urls[0][2].strip("[]")):
         command = "trilith autojoin FOLDER --hosts A,B,C --secret-file FILE"
-        raise Refused("BadFolder", f"`trilith server` takes only folders of this host; hosts join by `{command}`")
+        raise Refused(
+            "BadFolder",
+            f"`trilith server` accepts only folders on this host; to form a cluster of several hosts, run `{command}`",
+        )
     return [url[3] for url in urls]
 
 
 def has_data(words: Iterable[str]) -> bool:
-    """Whether one of the folders has a cluster of Trilith."""
+    """Return whether any of the folders contains a Trilith cluster."""
     with suppress_refused("BadFolder"):
         return any(_look_at_all(expand(words), lambda one: has_cluster(cluster_folder(one))).values())
     return False
 
 
 def cluster_folders(given: Sequence[Path]) -> list[Path]:
-    """The cluster's folder in each given folder. On MinIO's drives that is `.trilith`, and so it is on an empty drive
-    that is given together with them."""
+    """Return the cluster folder for each given folder. It is the subfolder `.trilith` on a MinIO drive, and also on an
+    empty drive that is given together with MinIO drives."""
     found = _look_at_all(given, lambda one: (has_cluster(one), cluster_folder(one) != one))
     if not any(is_outer for _, is_outer in found.values()):
         return [*given]
@@ -80,7 +86,8 @@ def cluster_folders(given: Sequence[Path]) -> list[Path]:
 
 
 def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
-    """Whether the start must first copy MinIO's data, or check that MinIO has not changed that data."""
+    """Return whether the server must first copy MinIO's data, or check that MinIO has not changed that data since the
+    takeover."""
     if given == folders:
         return False
     inner = dict(zip(given, folders, strict=True))
@@ -96,7 +103,7 @@ def needs_takeover(given: Sequence[Path], folders: Sequence[Path]) -> bool:
 
 
 def _look_at_all[T](folders: Sequence[Path], look: Callable[[Path], T]) -> dict[Path, T]:
-    """Call `look` for all folders at once, and return the results for those whose drives respond."""
+    """Call `look` for all folders concurrently, and return the results for the folders whose drives respond in time."""
     found: dict[Path, T] = {}
 
     def note(folder: Path) -> None:
@@ -110,17 +117,17 @@ def _look_at_all[T](folders: Sequence[Path], look: Callable[[Path], T]) -> dict[
 
 
 def serve_as_owner(folders: Sequence[Path]) -> None:
-    """If root starts a server on the folders of an account of this system, continue as that account.
+    """If root starts a server on folders that a local user account owns, switch to that account.
 
-    MinIO's image runs as root on volumes of any user id. Those ids have no account in the image, so it stays root.
-    Raises Refused (WrongOwner).
+    MinIO's image runs as root on volumes with any user id. Such ids have no account in the image, so the process
+    remains root there. Raises Refused (WrongOwner) if it cannot run as the owner.
     """
     owners: dict[Path, int] = {}
 
     def look(folder: Path) -> None:
         folder = folder if os.path.exists(folder) else outer_folder(folder)
         owner = other_owner(folder)
-        if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # a new volume, for anybody
+        if owner and not (owner.st_mode & stat.S_IWOTH and not any(folder.glob("[!.]*"))):  # skip a new, public volume
             owners[folder] = owner.st_uid
 
     for access in [Access().start(partial(look, one)) for one in folders if os.geteuid() == 0]:
@@ -134,14 +141,14 @@ def serve_as_owner(folders: Sequence[Path]) -> None:
 
 
 def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path], list[Path]]:
-    """The subfolders that the cluster has not made: the empty ones that can become buckets, and all others. The
-    subfolders beside `.minio.sys` belong to MinIO, and are left out."""
+    """Return the subfolders that the cluster did not create, in two lists: the empty subfolders that can become
+    buckets, and all others. Subfolders next to `.minio.sys` belong to MinIO, and are omitted."""
     nodes = [node.directory for nodes in (config.member, config.chunkd) for node in nodes]
     own = [(folder / name).resolve() for folder in folders for name in (config.run, config.identity.tls, *nodes)]
     empty, others = [], []
     for folder in map(outer_folder, folders):
         is_minios = folder not in folders and os.path.exists(folder / MINIO_NAME)
-        if is_minios or folder in own:  # `trilith disk add` takes a whole folder
+        if is_minios or folder in own:  # a disk from `trilith disk add` occupies its entire folder
             continue
         for one in sorted(folder.glob("*/")):
             if _OWN.fullmatch(one.name) or any(path.is_relative_to(one) for path in own):
@@ -154,12 +161,16 @@ def foreign_folders(config: Config, folders: Sequence[Path]) -> tuple[list[Path]
 
 
 def folders_for_restore(words: Sequence[str]) -> list[Path]:
-    """The cluster's folder on each named drive. Raises Refused (FolderNotEmpty) if one has data of a cluster."""
+    """Return the cluster folder on each given drive, for a restore. Raises Refused (FolderNotEmpty) if a folder already
+    contains data of a cluster."""
     folders = cluster_folders(expand(words))
     for one in () if (folders[0] / FILE_NAME).exists() else folders:
         require_utf8_path(one)
-        # An interrupted attempt has left disks, which the next one removes.
+        # Disks that an interrupted restore has left behind are allowed, because the next attempt removes them.
         if has_cluster(one) or (disks_below(one) and not (folders[0] / DRAFT_NAME).exists()):
-            advice = "Give empty folders, or run `trilith recover` on this one, which may have a newer state"
-            raise Refused("FolderNotEmpty", f"{one} has data of a cluster. Nothing was created. {advice}")
+            advice = (
+                "Specify empty folders, or run `trilith recover` on this folder, "
+                "which may have newer data than the backup"
+            )
+            raise Refused("FolderNotEmpty", f"{one} already contains data of a cluster. Nothing was created. {advice}")
     return folders

@@ -1,4 +1,4 @@
-"""The root key, the settings and the certificate that `trilith server` gives its cluster at each start."""
+"""The root key, settings and TLS certificate that `trilith server` applies to its cluster at each start."""
 
 import os
 from collections.abc import Iterator
@@ -20,32 +20,41 @@ from cluster.local.sections import Document, edit_config
 from cluster.local.settings import change_settings
 
 WELL_KNOWN_KEY = Credentials("minioadmin", "minioadmin")
-"""The root key of a new cluster whose variables name none. Applications that were written for MinIO rely on it."""
+"""The root key of a new cluster if no environment variable sets one. Applications that were written for MinIO rely on
+this default."""
 
 _CERTS_DIR = "~/.minio/certs"
 _CERTIFICATE, _KEY = "public.crt", "private.key"
 
 
 def given_root_key(variables: Variables) -> Credentials | None:
-    """The root key in MinIO's variables, or else in Trilith's. Raises Refused (NoKeys).
+    """Return the root key from MinIO's environment variables, or else from Trilith's, or None.
 
-    The secrets `access_key` and `secret_key` of Docker stand in for missing variables, as in MinIO's image.
+    As in MinIO's image, the Docker secrets `access_key` and `secret_key` are used for missing variables. Raises Refused
+    (NoKeys) if the key is incomplete or invalid.
     """
     user, password = variables.secret("ROOT_USER", "ACCESS_KEY"), variables.secret("ROOT_PASSWORD", "SECRET_KEY")
     file = os.environ.get("TRILITH_ROOT_KEY_FILE")
     if not (user or password) and (own := root_key(Path(file) if file else None)):
         return own
     key = Credentials(user or docker_secret("access_key"), password or docker_secret("secret_key"))
-    source = "MINIO_ROOT_USER and MINIO_ROOT_PASSWORD" if user or password else "the secrets access_key and secret_key"
+    source = (
+        "MINIO_ROOT_USER and MINIO_ROOT_PASSWORD"
+        if user or password
+        else "the Docker secrets access_key and secret_key"
+    )
     return checked_root_key(key, source) if key.access_key or key.secret_key else None
 
 
 def follow_root_key(config: Config, key: Credentials) -> Iterator[str]:
-    """Make this the only root key of a stopped cluster on one machine, and yield what to say. If the name changes, root
-    keeps its account. A password that `trilith key rotate-root` has replaced is not used again."""
+    """Make `key` the only root key of a stopped single-machine cluster, and yield the messages to print.
+
+    If the access key changes, root keeps its account. A password that `trilith key rotate-root` has replaced is not
+    used again.
+    """
     present = read_credentials(file := config.path(config.identity.credentials))
     if has_placeholder(secret := key.secret_key):
-        yield "warning: the root password looks like a variable that nothing has replaced, so it is easy to guess"
+        yield "warning: the root password looks like an unexpanded variable, so it is easy to guess"
     if secret != present.secret_key and not is_open_to_hosts(config) and is_retired(config, secret):
         secret = present.secret_key
         yield (
@@ -54,23 +63,29 @@ def follow_root_key(config: Config, key: Credentials) -> Iterator[str]:
         )
     wanted = Credentials(key.access_key, secret, "" if key.access_key == present.account_id else present.account_id)
     if wanted != present and is_open_to_hosts(config):
-        yield "the given root key is not used, because all hosts share one; `trilith key rotate-root` changes it"
+        yield (
+            "the given root key is ignored, because all hosts share the same root key; to change it, "
+            "run `trilith key rotate-root`"
+        )
     elif wanted != present:
         accepted_file(config).unlink(missing_ok=True)
         write_credentials(file, wanted)
-        yield "the root key has changed; the former one is refused"
+        yield "the root key has changed; the previous key is rejected from now on"
 
 
 def first_limits(folders: int) -> Limits:
-    """The limits of a new server. A single folder gets a small reserve, because it is often a small tmpfs or on the
-    nearly full drive of a laptop."""
+    """Return the limits for a new server. A single folder gets a small free space reserve, because it is often on a
+    small tmpfs or on the nearly full drive of a laptop."""
     return Limits(free_bytes_min=64 * MIB, free_percent_min=1.0) if folders == 1 else Limits()
 
 
 def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any]) -> Config:
-    """Store the values. A setting whose variable is gone returns to its `stored` value of `mc admin config`, or to its
-    default. Raises Refused (BadConfig) if a value is not valid, and Unavailable (ConfigInUse) while a command edits the
-    file."""
+    """Store the settings in `values`. A setting whose variable was removed returns to its `stored` value from
+    `mc admin config`, or to its default.
+
+    Raises Refused (BadConfig) if a value is invalid, and Unavailable (ConfigInUse) while another command is editing the
+    configuration.
+    """
     applied = Path(config.base, APPLIED_VARIABLES_FILE)
     former = applied.read_text().split() if applied.exists() else []
     config = change_settings(config, {key: stored.get(key) for key in former} | values, write=True)
@@ -80,23 +95,25 @@ def store_settings(config: Config, values: dict[str, Any], stored: dict[str, Any
 
 
 def find_certificate(folder: Path | None) -> tuple[str, str] | None:
-    """The files of the certificate and the key in a folder, by default MinIO's. Raises Refused (BadKeys)."""
+    """Return the paths of the TLS certificate and key in a folder (by default MinIO's), or None. Raises Refused
+    (BadKeys) if only one of the two files exists."""
     folder = (folder or Path(os.path.expanduser(_CERTS_DIR))).absolute()
     certificate, key = files = str(folder / _CERTIFICATE), str(folder / _KEY)
     if os.path.exists(certificate) != os.path.exists(key):
-        raise Refused("BadKeys", f"{folder} must have both {_CERTIFICATE} and {_KEY}, or neither")
+        raise Refused("BadKeys", f"{folder} must contain both {_CERTIFICATE} and {_KEY}, or neither")
     return files if os.path.exists(key) else None
 
 
 def given_authorities(folder: Path | None) -> dict[str, Any]:
-    """The setting for the folder `CAs` among the certificates, unless that folder is empty."""
+    """Return the setting that trusts the CA certificates in the subfolder `CAs` of the certificate folder. The result
+    is empty if that subfolder is empty."""
     authorities = (folder or Path(os.path.expanduser(_CERTS_DIR))).absolute() / "CAs"
     return {"outbound.ca_folder": str(authorities)} if any(authorities.glob("*")) else {}
 
 
 def store_certificate(config: Config, files: tuple[str, str] | None) -> Config:
-    """Point the API processes to these files. None removes the paths that an earlier start has stored, and keeps a
-    certificate that the operator has set."""
+    """Configure the API processes to use these certificate and key files. None removes the paths that an earlier start
+    has stored, but keeps a certificate that the operator has configured."""
 
     def change(document: Document) -> None:
         for section in document.get("api", ()):

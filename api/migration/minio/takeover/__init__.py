@@ -1,1 +1,2 @@
-"""The start of `trilith server` on the folders of MinIO: it copies their data once, or moves it."""
+"""The takeover: when `trilith server` first starts on MinIO's folders, it copies or moves their data into the
+cluster."""

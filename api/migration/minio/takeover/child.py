@@ -1,4 +1,4 @@
-"""Runs a function in a fork, so that the supervisor keeps none of its modules, threads and memory."""
+"""Runs a function in a forked child process, so that its modules, threads and memory do not stay in the supervisor."""
 
 import atexit
 import os
@@ -14,8 +14,11 @@ from cluster.process import end_with_parent
 
 @contextmanager
 def forked(function: Callable[[], object]) -> Iterator[Callable[[], int]]:
-    """Yields a function that waits for the child's exit code. The child prints its errors as a command does. It gets
-    SIGTERM at the end of the context, and is killed together with this process."""
+    """Run `function` in a child process, and yield a function that waits for the child's exit code.
+
+    The child prints its errors in the same way as a command. It receives SIGTERM when the `with` block exits, and is
+    killed if this process dies.
+    """
     tie = end_with_parent(signal.SIGKILL)
     if (pid := os.fork()) == 0:
         code: int = CommandExit.REFUSED
@@ -23,7 +26,7 @@ def forked(function: Callable[[], object]) -> Iterator[Callable[[], int]]:
             tie()
             atexit._clear()
             code = _exit_code(function)
-            atexit._run_exitfuncs()  # they wait for the last output
+            atexit._run_exitfuncs()  # the exit handlers wait until all output is written
         finally:
             os._exit(code)
 
@@ -43,9 +46,9 @@ def _exit_code(function: Callable[[], object]) -> int:
     try:
         with reporting_errors():
             function()
-    except SystemExit as ended:  # 0 must mean that the function has returned
+    except SystemExit as ended:  # an early exit must not return 0, which means that the function completed
         return int(ended.code or CommandExit.INTERRUPTED)
-    except BaseException:  # noqa: BLE001 - the callers on the stack belong to the parent
+    except BaseException:  # noqa: BLE001 - must not unwind into the parent's stack frames
         traceback.print_exc()
         return CommandExit.REFUSED
     return CommandExit.OK

@@ -1,4 +1,4 @@
-"""All that a takeover learns from MinIO's drives before it writes anything."""
+"""Collects everything that a takeover reads from MinIO's drives before it writes anything."""
 
 from typing import Any, NamedTuple
 
@@ -13,8 +13,11 @@ from cluster.errors import TrilithError
 
 
 class Findings(NamedTuple):
-    """`settings` and `targets` come from MinIO's variables and from `stored`, which has the variables that
-    `mc admin config` has set."""
+    """What a takeover has found on MinIO's drives.
+
+    `stored` contains the settings made with `mc admin config`, as variables. `settings` and `targets` are derived from
+    `stored` and from MinIO's environment variables.
+    """
 
     survey: Survey
     settings: dict[str, Any]
@@ -23,7 +26,8 @@ class Findings(NamedTuple):
 
 
 def examine(volume: Volume, listings: Listings | None = None) -> Findings:
-    """Raises the errors of `survey`, and Refused (BadConfig) for a setting with an invalid value."""
+    """Survey MinIO's drives and read its configuration. Raises the errors of `survey`, and Refused (BadConfig) if a
+    setting has an invalid value."""
     found, stored = survey(volume, listings=listings), {}
     try:
         stored = volume.config()

@@ -1,8 +1,9 @@
-"""A takeover that frees MinIO's space as it goes. It removes MinIO's files of a key once the key is safe in Trilith.
+"""A move: a takeover that frees MinIO's space as it proceeds, by removing MinIO's files of each key once the key is
+safely stored in Trilith.
 
 * The import copies a batch of keys that fits into the free space, and compares the result with MinIO's listing.
-* The files of a key stay unless all its versions are copied, read back, and still the same on MinIO's drives.
-* Before the first removal, the drives are closed to MinIO, and MinIO's data must be unchanged.
+* A key's files are removed only if all its versions are copied, read back, and unchanged on MinIO's drives.
+* Before the first removal, MinIO is locked out of the drives, and its data must be unchanged.
 """
 
 import contextlib
@@ -29,24 +30,27 @@ from cluster.text import human_bytes
 STOP_MINIO = "Stop MinIO, and start Trilith again"
 
 _FIRST_BATCH_BYTES, _BATCH_BYTES = 256 * MIB, 16 * GIB
-"""The first batch is small, so that a file system that frees nothing is noticed early."""
+"""The size limits of the first batch and of later batches. The first batch is small, so that a file system that frees
+no space is detected early."""
 
 _VERSION_BYTES, _BATCH_VERSIONS = 16 * KIB, 5000
-"""The bytes that are added to each version's size for its metadata, and the most versions in a batch, which keeps the
-journal small."""
+"""The metadata overhead that is added to each version's size, and the maximum number of versions in a batch, which
+keeps the journal small."""
 
 _DISPENSABLE = ("checksums ", "the sizes of parts", "ETags ", "storage classes ", "the lack of ")
-"""How the report begins the names of the features that a copy may lack although its original is removed. None of them
-is content, protects the object, or identifies a version."""
+"""The prefixes of the report entries for features that a copy may lack without preventing the removal of its original.
+None of these features is content, protects the object, or identifies a version."""
 
 _FREEING_S = 60.0
-"""ZFS and Btrfs free the space of removed files some seconds later."""
+"""How long to wait for removed files to free their space. ZFS and Btrfs free it only after some seconds."""
 
 
 class Move(Mover):
-    """`journal` is None until `begin` has closed the drives. `expected_bytes` is the size of all their versions.
+    """Removes MinIO's files of copied keys during a takeover, batch by batch.
 
-    `read_back` proves that keys of a bucket are safe. `require_unchanged` raises Refused if MinIO has run.
+    `journal` is None until `begin` has locked MinIO out of the drives. `expected_bytes` is the total size of all
+    versions on the drives. `read_back` verifies that keys of a bucket are safely stored. `require_unchanged` raises
+    Refused if MinIO has run in the meantime.
     """
 
     def __init__(
@@ -65,12 +69,16 @@ class Move(Mover):
         self._room = self._measure_room()
 
     def fits(self, versions: int, size: int) -> bool:
-        """Whether one batch may have this number of `versions`, with `size` bytes of content in all. Their copies must
-        fit into the free space, because MinIO's files are removed only after the whole batch is copied."""
+        """Return whether a batch may have `versions` versions with a total of `size` bytes. Their copies must fit into
+        the free space, because MinIO's files are removed only after the entire batch is copied."""
         return versions <= _BATCH_VERSIONS and size + versions * _VERSION_BYTES <= self._room
 
     def release(self, bucket: str, keys: Sequence[Compared]) -> None:
-        """Raises Refused (MinioChanged, NothingFreed), OSError, and the errors of `read_back`."""
+        """Verify the copies of these keys, and then remove the keys from MinIO's drives.
+
+        Raises Refused (MinioChanged) if MinIO has run, Refused (NothingFreed) if the removal frees no space, OSError if
+        a drive fails, and the errors of `read_back`.
+        """
         files, trees, moved = list[str](), list[str](), list[Compared]()
         for one in keys:
             if (paths := self._paths(bucket, one)) is not None:
@@ -89,8 +97,10 @@ class Move(Mover):
         self._room = self._measure_room()
 
     def begin(self) -> Journal:
-        """Close the drives to MinIO, unless the move has begun. Raises Refused (MinioChanged), and leaves the drives
-        open then."""
+        """Lock MinIO out of the drives, unless the move has already begun, and return the journal.
+
+        Raises Refused (MinioChanged) if MinIO has changed its data. The drives then remain usable for MinIO.
+        """
         if self.journal is not None:
             return self.journal
         try:
@@ -104,7 +114,8 @@ class Move(Mover):
         return self.journal
 
     def _paths(self, bucket: str, copied: Compared) -> tuple[list[str], list[str]] | None:
-        """The files and the data folders of a key. None if the drives have anything of it that is not copied."""
+        """Return the files and data folders to remove for a key. Return None if the drives have anything for the key
+        that was not copied."""
         stored = self._volume.drives.key(bucket, copied.key)
         if not all(what.startswith(_DISPENSABLE) for what in copied.counted.lost):
             return None
@@ -125,47 +136,55 @@ class Move(Mover):
         return int(min((free_bytes(one.folders[0]) - one.reserve) / one.bytes_per_byte for one in self._spaces))
 
     def _measure_room(self) -> int:
-        """The size of the next batch. Half of the room is left for the metadata, and for errors of the estimate."""
+        """Return the size limit of the next batch. Half of the free space is left for metadata and for estimation
+        errors."""
         most = _BATCH_BYTES if self._has_freed else _FIRST_BATCH_BYTES
         return max(CHUNK_BYTES, min(self._content_that_fits() // 2, most))
 
     def _require_freed(self, free_before: int, size: int) -> None:
-        """Raises Refused (NothingFreed) if a removal frees no space, and the rest does not fit as a copy."""
+        """Wait until a removal has freed space. Raises Refused (NothingFreed) if it frees none and the remaining data
+        would not fit as a copy."""
         if self._has_freed or size < 8 * MIB or self._left_bytes <= self._content_that_fits():
             return
         until = time.monotonic() + _FREEING_S
-        while self._free() - free_before < size // 20:  # MinIO or the file system may have compressed the content
+        while self._free() - free_before < size // 20:  # a low bar, because the content may have been compressed
             if time.monotonic() > until:
                 raise Refused(
                     "NothingFreed",
-                    f"removing {human_bytes(size)} of MinIO's objects has freed no space, so the rest would not fit. "
-                    "Snapshots of the file system or hard links keep the removed files. Delete those, or enlarge the "
-                    "volume; the next start continues the move",
+                    f"removing {human_bytes(size)} of MinIO's objects has freed no space, so the remaining data would "
+                    "not fit. File system snapshots or hard links still refer to the removed files. "
+                    "Delete them or enlarge the volume, and then restart the server to continue the move",
                 )
             time.sleep(1)
         self._has_freed = True
 
 
 def _facts(version: Version) -> object:
-    """What differs after a client has overwritten a version. The listing of a plain file may lack the ETag."""
+    """Return the fields that change when a client overwrites a version. The ETag is not used, because it may be missing
+    in the `fs` layout."""
     return version.version_id, version.modified, version.size
 
 
 def require_stopped(drives: Sequence[Path]) -> None:
-    """Raises Refused (MinioChanged) if a MinIO is seen to run on the drives. Processes in other containers are not
-    visible. Closing the drives stops those from serving, and the releases with plain files hold a lock."""
-    with (drives[0] / FORMAT_FILE).open("rb") as file, contextlib.suppress(OSError):  # the drive may have no locks
+    """Check that no MinIO is running on the drives, and raise Refused (MinioChanged) if one is detected.
+
+    Processes in other containers are not visible. Closing the drives stops such a MinIO from serving, and the releases
+    with the `fs` layout hold a file lock that this check detects.
+    """
+    with (drives[0] / FORMAT_FILE).open("rb") as file, contextlib.suppress(OSError):  # locks may be unsupported
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise Refused("MinioChanged", f"MinIO still runs on these folders. {STOP_MINIO}") from None
+            raise Refused("MinioChanged", f"MinIO is still running on these folders. {STOP_MINIO}") from None
     for process in Path("/proc").glob("[0-9]*"):
         if _serves(process, drives):
-            raise Refused("MinioChanged", f"MinIO still runs on these folders, as process {process.name}. {STOP_MINIO}")
+            raise Refused(
+                "MinioChanged", f"MinIO is still running on these folders, as process {process.name}. {STOP_MINIO}"
+            )
 
 
 def _serves(process: Path, drives: Sequence[Path]) -> bool:
-    """Whether a process is a MinIO whose command line names one of the drives."""
+    """Return whether a process is a MinIO server whose command line includes one of the drives."""
     with contextlib.suppress(OSError, Refused):
         program, *words = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
         if Path(program).name.startswith(("minio", "silo")) and "server" in words:

@@ -1,12 +1,10 @@
-"""The plan of a takeover: how the copies are stored, and whether they fit.
+"""Plans a takeover: how the copies will be stored, and whether they fit.
 
-A copy needs room for all data beside the files of MinIO. A move needs room for the amount by which the data
-grows, and for a second copy of the largest key.
+A copy needs enough free space for all data in addition to MinIO's files. A move needs space for the amount by which the
+data grows, and for a second copy of the largest key.
 
-The plan also says what a takeover cannot carry over, and the one variable that accepts a loss.
-
-The value of that variable is the number of losses that the user has seen. So a variable that stays in a compose file
-accepts no greater loss.
+The plan also lists what a takeover cannot import. The user accepts these losses by setting an environment variable to
+their number. So a variable that is left in a compose file never accepts a larger loss later.
 """
 
 import os
@@ -31,11 +29,15 @@ from cluster.volumes import volume_of
 from cluster.work_folder import INNER_NAME
 
 _START_BYTES, _ROW_BYTES, _ROW_COPIES = 64 * MIB, KIB, 4
-"""The metadata is in a database with half-filled pages, a mirror and a journal. These values give 142 MiB for 4,000
-objects of 4 KiB, which took 111 MiB."""
+"""The estimates for the size of the metadata: a fixed amount, the size of one row, and a multiplier.
+
+The multiplier accounts for half-filled database pages, the mirror and the journal. These values predict 142 MiB for
+4,000 objects of 4 KiB, which actually took 111 MiB.
+"""
 
 _BLOCK_BYTES, _FILE_BYTES = 64 * KIB, 8 * KIB
-"""Parity fragments are whole blocks, and each file takes some additional space."""
+"""The estimates for storage overhead: the block size to which parity fragments are padded, and the additional space per
+file."""
 
 _BUCKETS_SHOWN = 20
 
@@ -45,25 +47,28 @@ KIND_VARIABLE = "TRILITH_TAKEOVER"
 
 @dataclass(frozen=True)
 class Storage:
-    """Objects from 1 MiB on get the `coding`, if there is one. All others get `copies`."""
+    """The redundancy of the new cluster. Objects of 1 MiB or more are erasure-coded with `coding`, if it is set. All
+    other objects get `copies` replicas."""
 
     copies: int
     coding: tuple[int, int] | None = None
 
     @property
     def coded(self) -> str:
-        """The value of the setting `coded`."""
+        """The erasure coding in the format of the setting `coded`, such as `4+2`. It is empty without erasure
+        coding."""
         return "{}+{}".format(*self.coding) if self.coding else ""
 
     @property
     def factor(self) -> float:
-        """The bytes on all disks for one byte of a large object."""
+        """The total number of bytes stored on all disks for each byte of a large object."""
         return sum(self.coding) / self.coding[0] if self.coding else self.copies
 
 
 @dataclass(frozen=True)
 class Space:
-    """The bytes of one file system. A byte of content takes at most `bytes_per_byte` there."""
+    """The required, free and reserved bytes on one file system. Each byte of content takes at most `bytes_per_byte`
+    bytes on that file system."""
 
     folders: tuple[Path, ...]
     needed: int
@@ -83,8 +88,11 @@ class Space:
 
 
 def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> Storage:
-    """Use MinIO's `coding`, with fewer fragments if there are fewer disks, unless the user has asked for `copies`.
-    Pure."""
+    """Choose the redundancy of the new cluster. Does no I/O.
+
+    MinIO's erasure `coding` is kept, with fewer fragments if there are fewer disks, unless the user has requested
+    `copies`.
+    """
     width = min(sum(coding), disks)
     parity = min(coding[1], width // 2)
     if copies or not parity or width < 3:
@@ -93,7 +101,8 @@ def choose_storage(coding: tuple[int, int], disks: int, copies: int | None) -> S
 
 
 def wants_move() -> bool | None:
-    """Whether the variable asks for a move; None if it is not set. Raises Refused (BadConfig) for an unknown value."""
+    """Return True if TRILITH_TAKEOVER requests a move, False for a copy, and None if it is not set. Raises Refused
+    (BadConfig) for any other value."""
     if (kind := os.environ.get(KIND_VARIABLE, "").strip().lower()) not in ("", "copy", "move"):
         raise Refused("BadConfig", f"{KIND_VARIABLE} is {kind!r}; it must be copy or move")
     return kind == "move" if kind else None
@@ -101,8 +110,11 @@ def wants_move() -> bool | None:
 
 @dataclass(frozen=True)
 class TakeoverPlan:
-    """`folders` are the cluster's folders, which need not exist. With `has_copies` they have an unfinished copy, whose
-    space a move frees at once on MinIO's side. All methods raise OSError."""
+    """The plan for a takeover, with its space requirements.
+
+    `folders` are the cluster's folders, which need not exist yet. `has_copies` means that they contain an unfinished
+    copy, whose originals a move would free immediately. All methods raise OSError if a drive cannot be inspected.
+    """
 
     findings: Findings
     folders: Sequence[Path]
@@ -116,14 +128,14 @@ class TakeoverPlan:
 
     @cached_property
     def limits(self) -> Limits:
-        """The limits of the new cluster. A move takes the small reserve of a single folder if the usual reserve would
-        take most of the free space."""
+        """The limits of the new cluster. A move uses the small free space reserve of a single-folder server if the
+        usual reserve would take most of the free space."""
         usual = first_limits(len(self.folders))
         is_tight = self.moves and any(2 * one.reserve > one.free for one in self.spaces(usual))
         return first_limits(1) if is_tight else usual
 
     def spaces(self, limits: Limits | None = None) -> list[Space]:
-        """What each file system needs, with its reserve."""
+        """Return the required, free and reserved space of each file system."""
         found, storage, folders, limits = self.findings.survey, self.storage, self.folders, limits or self.limits
         small, large = self._sizes()
         rows = _ROW_COPIES * (found.objects * _ROW_BYTES + found.inline_bytes)
@@ -140,7 +152,7 @@ class TakeoverPlan:
             is_on_all = (sum(storage.coding) if storage.coding else storage.copies) >= len(folders)
             share = len(group) * (1 / len(folders) if is_on_all else total / all_bytes)
             for_small, for_large = share * small + len(group) * rows, share * large
-            if self.moves:  # the small objects may need their space before the large ones free theirs, or vice versa
+            if self.moves:  # small objects may need space before large objects free theirs, or vice versa
                 freed_share = len({*group} & {*of_minio}) / max(1, len(of_minio))
                 for_small = max(0, for_small - freed_share * found.freed_small)
                 for_large = max(0, for_large - freed_share * found.freed_large)
@@ -151,7 +163,7 @@ class TakeoverPlan:
         return spaces
 
     def _sizes(self) -> tuple[float, float]:
-        """The bytes that the small and the large versions take on all disks together."""
+        """Return the total disk space that the small versions and the large versions will take."""
         found, storage = self.findings.survey, self.storage
         kept = 1 - found.saved_bytes / found.bytes if "compress" in self.findings.settings and found.bytes else 1
         large, (data, parity) = found.bytes - found.small_bytes, storage.coding or (1, 0)
@@ -161,41 +173,48 @@ class TakeoverPlan:
         return kept * (found.small_bytes - found.inline_bytes) * storage.copies, kept * large * storage.factor + extra
 
     def lack_of_space(self) -> str:
-        """A sentence with advice if the data does not fit, or else the empty string."""
+        """Return an explanation with advice if the data does not fit, and otherwise an empty string."""
         if not (short := "; ".join(str(one) for one in self.spaces() if not one.fits)):
             return ""
         elsewhere = "free or add space, or start Trilith on other drives and run `trilith import minio FOLDER...`"
         size, key = self.findings.survey.largest_key
         if self.moves:
-            why = f"The data may grow, and the largest key ({shown(key)}, {human_bytes(size)}) exists twice for a while"
-            return f"the move does not fit: {short}. {why}. Either {elsewhere}"
-        advice = f"A move ({KIND_VARIABLE}=move) would not fit either. So {elsewhere}"
+            why = (
+                f"The data may take more space in Trilith, and the largest key ({shown(key)}, "
+                f"{human_bytes(size)}) is temporarily stored twice"
+            )
+            return f"there is not enough space to move the data: {short}. {why}. Either {elsewhere}"
+        advice = f"A move ({KIND_VARIABLE}=move) would not fit either. To continue, {elsewhere}"
         if all(one.fits for one in replace(self, moves=True).spaces()):
             advice = (
-                f"{KIND_VARIABLE}=move fits, because it deletes MinIO's files of each key that is safe in Trilith. "
-                f"That gives up putting MinIO's image back; the way back is then `trilith export s3`. Or {elsewhere}"
+                f"With {KIND_VARIABLE}=move the data fits, because a move deletes MinIO's files of each key once it "
+                "is safely stored in Trilith. After a move you cannot simply switch back to MinIO's image, "
+                f"and a rollback requires `trilith export s3`. Alternatively, {elsewhere}"
             )
-        return f"the copy does not fit beside MinIO's files: {short}. {advice}"
+        return f"there is not enough space to copy the data next to MinIO's files: {short}. {advice}"
 
     def require_space(self) -> None:
-        """Raises Refused (NoRoom)."""
+        """Check that the data fits, and raise Refused (NoRoom) if it does not."""
         if lack := self.lack_of_space():
             raise Refused("NoRoom", f"{lack}. MinIO's files are unchanged")
 
     @property
     def title(self) -> str:
         if self.moves:
-            return "Trilith moves this data, and deletes MinIO's files of each key that is safe in Trilith:"
-        return "Trilith copies this data once, and leaves MinIO's files as they are:"
+            return "Trilith moves this data, and deletes MinIO's files of each key once it is safely stored:"
+        return "Trilith copies this data once, and leaves MinIO's files unchanged:"
 
     def describe(self) -> Iterator[str]:
-        """The lines of the plan."""
+        """Yield the lines of the printed plan."""
         found, storage = self.findings.survey, self.storage
         for one in found.buckets[:_BUCKETS_SHOWN]:
             yield f"bucket    {one.name}: {plural(one.objects, 'version')}, {human_bytes(one.bytes)}"
         counts = plural(len(found.buckets), "bucket"), plural(found.objects, "version"), human_bytes(found.bytes)
-        yield f"in all    {', '.join(counts)}, {plural(found.users, 'user')}"
-        yield f"stored    {f'coded {storage.coded}' if storage.coding else plural(storage.copies, 'copy', 'copies')}"
+        yield f"total     {', '.join(counts)}, {plural(found.users, 'user')}"
+        yield (
+            "stored    "
+            f"{f'erasure-coded {storage.coded}' if storage.coding else plural(storage.copies, 'copy', 'copies')}"
+        )
         yield from (f"space     {one}" for one in self.spaces())
         yield f"time      about {human_seconds(found.seconds * (1 + self.moves) + 10)}; clients get 503 until then"
 
@@ -207,57 +226,65 @@ def _bytes_in(folder: Path) -> int:
 
 
 def refuse_partial_volume(given: Iterable[Path]) -> None:
-    """Raises Refused (FolderNotEmpty) if some of MinIO's objects are in a cluster that a takeover would not use."""
+    """Check that the folders contain all of MinIO's objects. Raises Refused (FolderNotEmpty) if some objects are in a
+    Trilith cluster that the takeover would not use."""
     for folder in given:
         if os.path.exists(folder / JOURNAL_FILE):
             raise Refused(
                 "FolderNotEmpty",
-                f"a move has taken objects from {folder} into {INNER_NAME}, which is missing. Nothing was changed. Put "
-                f"{INNER_NAME} back into each folder. `trilith import minio` copies the rest into another cluster. "
-                f"If you have restored all of MinIO's files from a backup, delete {JOURNAL_FILE} in each folder",
+                f"an earlier takeover moved objects from {folder} into {INNER_NAME}, which is missing. Nothing was "
+                f"changed. Put {INNER_NAME} back into each folder, or copy the remaining objects into another cluster "
+                "with `trilith import minio`. If you have restored all of MinIO's files from a backup, "
+                f"delete {JOURNAL_FILE} in each folder",
             )
         for hidden in hidden_clusters(folder):
             raise Refused(
                 "FolderNotEmpty",
-                f"{hidden} has a cluster, whose objects a takeover of MinIO's files would not serve. Nothing was "
-                f"changed. To serve that cluster from {folder}, import MinIO's remaining buckets into it, stop it, and "
-                f"rename it to {folder / INNER_NAME}. To take over MinIO's files instead, move it out of {folder}",
+                f"{hidden} contains a Trilith cluster, whose objects would not be served after a takeover of MinIO's "
+                f"files. Nothing was changed. To serve that cluster from {folder}, import MinIO's remaining buckets "
+                f"into it, stop it, and rename it to {folder / INNER_NAME}. To take over MinIO's files instead, "
+                f"move it out of {folder}",
             )
 
 
 def section(title: str, lines: Iterable[str]) -> str:
-    """A title with indented lines; empty without lines."""
+    """Return a title followed by indented lines, or an empty string if there are no lines."""
     body = "".join(f"\n  {shown(line)}" for line in lines)
     return body and title + body
 
 
 def describe_losses(losses: Names) -> str:
-    """Each name with its reason; empty without losses."""
+    """Return a report section that lists each item that cannot be imported, with the reason. Return an empty string if
+    there are none."""
     lines, more = [f"{name}: {why}" for name, why in losses.first.items()], losses.count - len(losses.first)
     return section("cannot be carried over:", lines + [f"and {more:,} more"] * bool(more))
 
 
 def require_accepted(losses: Names, *, is_moved: bool = False) -> None:
-    """Raises Refused (WouldLoseData) unless the variable has at least the number of the losses."""
+    """Check that the user has accepted the losses. Raises Refused (WouldLoseData) unless TRILITH_ACCEPT_LOSSES is at
+    least their number."""
     given = os.environ.get(VARIABLE, "")
     if losses.count > (int(given) if given.isdecimal() else 0):
         state = (
-            "All else is moved, and MinIO's files of these items stay" if is_moved else "MinIO's files are unchanged"
+            "Everything else has been moved, and MinIO's files of these items are kept"
+            if is_moved
+            else "MinIO's files are unchanged"
         )
         raise Refused(
             "WouldLoseData",
-            f"{plural(losses.count, 'item')} of MinIO cannot be carried over; see above. {state}. "
-            f"Remove the cause and start again, or accept this loss with {VARIABLE}={losses.count}",
+            f"{plural(losses.count, 'item')} of MinIO cannot be carried over; see the list above. {state}. "
+            f"Fix the cause and start again, or accept this loss by setting {VARIABLE}={losses.count}",
         )
 
 
 def require_accepted_change(fingerprint: str, folders: Sequence[Path]) -> None:
-    """Raises Refused (MinioChanged) unless the variable names this state of MinIO's data."""
+    """Check that the user has agreed to ignore MinIO's changes since the takeover. Raises Refused (MinioChanged) unless
+    TRILITH_ACCEPT_LOSSES matches this fingerprint."""
     if os.environ.get(VARIABLE) != (value := f"changes-{fingerprint[:8]}"):
         raise Refused(
             "MinioChanged",
-            "MinIO's data has changed since the takeover, so there are two states. To serve Trilith's state without "
-            f"MinIO's changes, set {VARIABLE}={value}; that is the choice if only an export has changed MinIO. To take "
-            "over MinIO's state again, without all that clients have written to Trilith, move away "
-            f"{shlex.join(map(str, folders))}",
+            "MinIO's data has changed since the takeover, so MinIO and Trilith have diverged. To keep serving "
+            f"Trilith's data and ignore MinIO's changes, set {VARIABLE}={value}; choose this if only an export has "
+            "changed MinIO. To take over MinIO's data again and discard everything that clients have written to "
+            f"Trilith, move away {shlex.join(map(str, folders))}",
         )

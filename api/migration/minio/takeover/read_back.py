@@ -1,8 +1,9 @@
-"""Proves that copies are safe before a move removes their originals.
+"""Verifies that copies are safely stored before a move removes their originals.
 
-A write is acknowledged once a majority has it, and no steward runs during a takeover. So this module makes the missing
-replicas and fragments itself. Then each chunk daemon reads its files from the drive, past the page cache, and compares
-them with their ids. The content of small versions is in the metadata, so the members and mirrors must have that too.
+A write is acknowledged once a majority of its replicas is stored, and no steward runs during a takeover. So this module
+creates the missing replicas and fragments itself. Then each chunk daemon reads its files from the drive, bypassing the
+page cache, and verifies them against their ids. The content of small versions is stored in the metadata, so the members
+and mirrors must be up to date too.
 """
 
 from collections.abc import Iterator, Sequence
@@ -25,17 +26,17 @@ from metaraft.protocol.queries.chunks import ListReferences
 
 _QUERIES_AT_ONCE = 32
 _ROUNDS, _PAUSE_S = 6, 0.5
-"""How often the chunks that lack a file are examined, and the first pause between two rounds, which then doubles. The
-last files of a chunk may arrive shortly after its commit."""
+"""The number of rounds in which chunks with missing replicas are checked, and the first pause between two rounds, which
+then doubles. The last replicas of a chunk may arrive shortly after its commit."""
 _MEMBERS_S, _POLL_S = 60.0, 0.05
 
 
 def read_back(config: Config, bucket: str, keys: Sequence[str], drives: Sequence[bool]) -> None:
-    """Return when all versions of these keys have all the redundancy that the drives allow. `drives` says for each
-    drive whether it works.
+    """Block until all versions of these keys have as much redundancy as the drives allow. `drives` indicates for each
+    drive whether it is working.
 
-    Raises Unavailable (NotRedundant) if that is not reached, Corrupt (Unreadable) if a chunk is not recorded, and the
-    errors of the metadata client.
+    Raises Unavailable (NotRedundant) if that redundancy is not reached, Corrupt (Unreadable) if a chunk is missing from
+    the metadata, and the errors of the metadata client.
     """
 
     async def run() -> TrilithError | None:
@@ -44,7 +45,7 @@ def read_back(config: Config, bucket: str, keys: Sequence[str], drives: Sequence
                 admin = Admin(config, meta, nodes)
                 await _make_whole(admin, await _chunks_of(admin, bucket, keys), sum(drives))
                 await _wait_for_metadata(meta, drives)
-            except TrilithError as error:  # the nursery would wrap it in a group
+            except TrilithError as error:  # returned, because the nursery would wrap it in an exception group
                 return error
         return None
 
@@ -60,7 +61,7 @@ async def _chunks_of(admin: Admin, bucket: str, keys: Sequence[str]) -> set[Plac
             async for page in admin.meta.pages(ListReferences(bucket_id=bucket_id, prefix=key, limit=QUERIED_MAX)):
                 own = [one for one in page.references if one.key == key and not one.upload_id]
                 places.update((one.scheme, chunk_id) for one in own for chunk_id in one.chunk_ids)
-                if len(own) < len(page.references):  # a key comes before all keys that begin with it
+                if len(own) < len(page.references):  # the page has reached later keys with the same prefix
                     break
 
     async with open_calls() as calls:
@@ -80,8 +81,8 @@ async def _make_whole(admin: Admin, places: set[Place], working_drives: int) -> 
             await repair.restore(short, admin.nodes.up())
         await trio.sleep(_PAUSE_S * 2**number)
     down = "".join(f"; {name} does not respond" for name in admin.nodes.not_up())
-    chunks = counted(len(places), "new chunk lacks", "new chunks lack")
-    message = f"{chunks} a replica or fragment{down}. MinIO's files of those objects are kept"
+    chunks = counted(len(places), "newly copied chunk is missing", "newly copied chunks are missing")
+    message = f"{chunks} a replica or fragment{down}. MinIO's files of the affected objects are kept"
     raise Unavailable("NotRedundant", message)
 
 
@@ -91,10 +92,14 @@ def _is_short(one: Located, working_drives: int) -> bool:
 
 
 async def _verified(admin: Admin, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[Located]:
-    """Each chunk, with the files that the daemons have read from their drives and found intact."""
+    """Have the chunk daemons verify the chunks on their drives, and return each chunk with the replicas that were found
+    intact."""
     chunks = await read_rows(admin.meta, scheme, chunk_ids)
     if len(chunks) < len(chunk_ids):
-        raise Corrupt("Unreadable", "the metadata lacks chunks of new objects; MinIO's files of those objects are kept")
+        raise Corrupt(
+            "Unreadable",
+            "chunks of newly copied objects are missing from the metadata; MinIO's files of those objects are kept",
+        )
     intact: dict[bytes, set[bytes]] = {}
 
     async def verify(node: ChunkClient) -> None:
@@ -113,7 +118,8 @@ async def _verified(admin: Admin, scheme: Scheme, chunk_ids: Sequence[bytes]) ->
 
 
 async def _wait_for_metadata(meta: MetaClient, drives: Sequence[bool]) -> None:
-    """Wait until the members have all commands so far. A single member's mirror on another drive must have them too."""
+    """Wait until the metadata members have applied all committed commands. If there is only one member, also wait for
+    its mirror on another drive."""
     began, members = trio.current_time(), await meta.status()
     commit, behind = max(one.commit for one in members), []
     with trio.move_on_after(_MEMBERS_S):
@@ -128,5 +134,8 @@ async def _wait_for_metadata(meta: MetaClient, drives: Sequence[bool]) -> None:
                 return
             await trio.sleep(_POLL_S)
             members = await meta.status()
-    message = f"the newest objects are missing in {', '.join(behind)}. MinIO's files of those objects are kept"
+    message = (
+        f"the metadata of the newly copied objects has not reached {', '.join(behind)}. "
+        "MinIO's files of those objects are kept"
+    )
     raise Unavailable("NotRedundant", message)

@@ -1,19 +1,22 @@
-"""The steps of a takeover. They run in a child of `trilith server`, which starts as usual when that child has ended.
+"""The steps of a takeover. They run in a child process of `trilith server`, which continues its normal startup after
+the child has exited.
 
-1. Hold the server's ports, and answer with 503.
-2. Walk MinIO's folders, and print the plan. A refusal up to here has written nothing.
-3. Create the cluster with an unfinished section `takeover`, and run it on private ports.
-4. Copy. Each step can be repeated, so the next start continues after a kill.
-5. Check that MinIO's files have not changed, because MinIO holds no lock while it runs. Record the end on the drives.
+* Step 1: Bind the server's ports, and respond with 503.
+* Step 2: Survey MinIO's folders, and print the plan. Nothing has been written if the takeover is refused up to this
+  point.
+* Step 3: Create the cluster with an unfinished configuration section `takeover`, and run it on private ports.
+* Step 4: Copy the data. Every operation can be repeated, so the next start resumes after a crash.
+* Step 5: Check that MinIO's files have not changed, because MinIO holds no lock while it runs. Record on the drives
+  that the takeover is finished.
 
-A move (`api.migration.minio.takeover.move`) makes the check of step 5 before it removes the first of MinIO's files.
+A move (`api.migration.minio.takeover.move`) performs the check of step 5 before it removes the first of MinIO's files.
 
-After a finished copy, this runs again only if MinIO may have run since. It then only compares MinIO's data with
-the copied state.
+After a finished copy, this code runs again only if MinIO may have run in the meantime. It then only compares MinIO's
+data with the state that was copied.
 
-`closed_ports` holds the server's ports during a takeover, in a process of its own, so that the copy delays no liveness
-check. The start that follows the takeover binds the ports itself, so they refuse connections meanwhile, as in
-each start.
+`closed_ports` holds the server's ports during a takeover. It uses a separate process, so that the copy does not delay
+liveness checks. After the takeover, the server binds the ports again itself, so they briefly refuse connections, as
+during any start.
 """
 
 import dataclasses
@@ -97,26 +100,30 @@ from cluster.local.takeover import (
 from cluster.ports import join_listen
 from cluster.text import counted, human_bytes, plural
 
-_NAMES_MAX = 5  # in the configuration, for the status
+_NAMES_MAX = 5  # the number of lost items that the configuration stores for `trilith status`
 _LINE_S = 10.0
-_RETRIES, _RETRY_S = 5, 10.0  # a pause outlasts an election
+_RETRIES, _RETRY_S = 5, 10.0  # the pause is longer than a leader election
 _AUTO_ENCRYPTION = "s3.new_bucket_encryption"
 
 _AGAIN_S = 5
 
 
 class _Copied(Refused):
-    """Raised when the copy is complete. Like any error of a step, it stops the host on the private ports."""
+    """Raised when the copy is complete, to stop the temporary host on the private ports. Any error in a startup step
+    stops the host."""
 
     def __init__(self, outcome: Outcome) -> None:
-        super().__init__("TakingOver", "all is copied")
+        super().__init__("TakingOver", "all of MinIO's data has been copied")
         self.outcome = outcome
 
 
 @dataclass
 class Takeover:
-    """`spec` describes the server, and `given` has the folders of MinIO. `variables` has MinIO's variables. `create`
-    makes the cluster in open folders, and takes additional fields of its configuration."""
+    """Takes over the data in MinIO's folders, or resumes an unfinished takeover.
+
+    `spec` describes the server, `given` lists MinIO's folders, and `variables` contains MinIO's environment variables.
+    `create` creates the cluster in the opened folders, and accepts additional configuration fields.
+    """
 
     spec: HostSpec
     given: Sequence[Path]
@@ -125,9 +132,10 @@ class Takeover:
     create: Callable[..., None]
 
     def run(self) -> None:
-        """Returns when the cluster may serve, and exits at a signal. Raises TrilithError, OSError."""
+        """Run the takeover, and return when the cluster may start serving. A signal exits the process. Raises
+        TrilithError or OSError if the takeover fails."""
         os.environ[COPYING_VARIABLE] = "1"
-        os.environ.pop("NOTIFY_SOCKET", None)  # systemd must not take the private host for the service
+        os.environ.pop("NOTIFY_SOCKET", None)  # the temporary host must not report readiness to systemd
         shape = self.spec.shape()
         listens = join_listen(shape.listen, shape.port), join_listen(shape.admin_listen, shape.admin_port)
         with closed_ports(listens, self.certificate) as self._show_percent, Listings() as self._listings:
@@ -145,7 +153,7 @@ class Takeover:
 
     @cached_property
     def _findings(self) -> Findings:
-        say(f"reading the data of MinIO in {shlex.join(map(str, self.given))}")
+        say(f"reading MinIO's data in {shlex.join(map(str, self.given))}")
         self._stamps, self._files = stamps_of(self.given), state_of_files(self.given)
         return examine(self._volume, self._listings)
 
@@ -154,7 +162,7 @@ class Takeover:
         return self._findings.survey
 
     def _plan(self) -> dict[str, Any]:
-        """Print the plan, and return the fields of the new configuration."""
+        """Print and check the plan, and return the configuration fields for the new cluster."""
         refuse_partial_volume(self.given)
         for path in self.spec.folders:
             require_rights(path)
@@ -164,7 +172,11 @@ class Takeover:
         return {"coded": planned.storage.coded, "limits": planned.limits, "takeover": state}
 
     def _approved(self, planned: TakeoverPlan) -> TakeoverPlan:
-        """Print a plan. Raises Refused (NoRoom, WouldLoseData, MinioChanged)."""
+        """Print a plan, check that it may be carried out, and return it.
+
+        Raises Refused if the data does not fit (NoRoom), the losses are not accepted (WouldLoseData), or MinIO is
+        running (MinioChanged).
+        """
         found = self._survey
         _say_all(
             section(planned.title, planned.describe()), section("notes:", found.notes), describe_losses(found.losses)
@@ -183,10 +195,12 @@ class Takeover:
         else:
             require_stopped(drives)
             close_drives(drives)
-            say(f"continuing the move after {plural(earlier.versions, 'version')} with {human_bytes(earlier.bytes)}")
+            say(
+                f"resuming the move; {plural(earlier.versions, 'version')} ({human_bytes(earlier.bytes)}) already moved"
+            )
         planned = TakeoverPlan.of(self._findings, self.spec.folders, self.spec.copies, moves=True)
         moves = earlier is not None or (state.moves if asks_move is None else asks_move)
-        if moves != state.moves:  # the user may choose again until the first removal
+        if moves != state.moves:  # the user may switch between copy and move until the first removal
             if moves and earlier is None:
                 self._approved(dataclasses.replace(planned, has_copies=True))
             _record(folders, state := replace(state, moves=moves))
@@ -211,12 +225,13 @@ class Takeover:
         read_back(load(folders.base / FILE_NAME), bucket, keys, working)
 
     def _require_unchanged(self, state: TakeoverConfig) -> None:
-        """Raises Refused (MinioChanged) if MinIO has changed its data since the survey, or still runs."""
-        say("checking that MinIO's data has not changed meanwhile")
+        """Check that MinIO has not changed its data since the survey and is not running. Raises Refused (MinioChanged)
+        otherwise."""
+        say("checking that MinIO's data has not changed during the takeover")
         if state_of_files(self.given) != self._files:
             self._require_same(fingerprint(Volume(self.given, self.variables)), state)
         if not {*stamps_of(self.given)} <= {*self._stamps}:
-            raise Refused("MinioChanged", f"MinIO still runs on these folders. {STOP_MINIO}")
+            raise Refused("MinioChanged", f"MinIO is still running on these folders. {STOP_MINIO}")
         if state.moves:
             require_stopped(self._volume.layout.folders)
 
@@ -232,22 +247,22 @@ class Takeover:
         if found != state.fingerprint:
             raise Refused(
                 "MinioChanged",
-                "MinIO's data has changed since the copy began. Stop MinIO if it runs. To begin again, move away "
-                f"the unfinished copy, to which no client has written: {shlex.join(map(str, self.spec.folders))}",
+                "MinIO's data has changed since the copy began. Stop MinIO if it is running. To start over, move "
+                f"away the unfinished copy, to which no client has written: {shlex.join(map(str, self.spec.folders))}",
             )
 
     def _copy(self, config: Config, endpoints: Endpoints) -> None:
-        """Copy the data, and raise `_Copied`. A failed copy is repeated, because a drive or a process may fail for a
-        moment during hours of copying."""
+        """Copy the data, and raise `_Copied` when it is complete. A failed attempt is retried, because a drive or a
+        process may fail briefly during hours of copying."""
         for _ in range(_RETRIES):
             try:
                 raise _Copied(self._copy_once(config, endpoints))
             except (Unavailable, OutcomeUnknown) as error:
                 if status_of(error) == "507":
-                    error.message += "; make room, and the next start continues the copy"
+                    error.message += "; free some space and restart the server to resume the copy"
                     raise
                 time.sleep(_RETRY_S)
-                say(f"continuing after an error: {error.message}")
+                say(f"retrying after an error: {error.message}")
         raise _Copied(self._copy_once(config, endpoints))
 
     def _copy_once(self, config: Config, endpoints: Endpoints) -> Outcome:
@@ -280,12 +295,13 @@ class Takeover:
             )
         with S3Client(access) as client:
             for bucket in found.buckets:
-                with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # it is among the losses
+                with suppress_refused("NoSuchBucket", "InvalidBucketName"):  # such a bucket is already reported as lost
                     _abort_uploads(client, bucket.name)
         return outcome
 
     def _before_objects(self, losses: Names) -> None:
-        """A move needs the consent to all known losses before it removes anything. Raises Refused (WouldLoseData)."""
+        """Check that the user has accepted all known losses before a move removes anything. Raises Refused
+        (WouldLoseData) otherwise."""
         if self._move and self._move.journal is None and losses.count > self._survey.losses.count:
             _say_all(describe_losses(losses))
             require_accepted(losses)
@@ -293,15 +309,18 @@ class Takeover:
     def _finish(self, folders: FolderSet, state: TakeoverConfig, outcome: Outcome) -> None:
         losses, notes = outcome.losses, [*dict.fromkeys((*self._survey.notes, *outcome.notes))]
         notes += [
-            f"{what} ({counted(count, 'object')} that an earlier start has moved)"
+            f"{what} ({counted(count, 'object')} moved during an earlier start)"
             for what, count in self._earlier.lost.items()
         ]
         if outcome.unverified:
-            notes.append(f"no ETag or checksum verifies the whole content of {plural(outcome.unverified, 'version')}")
+            notes.append(
+                f"the content of {plural(outcome.unverified, 'version')} could not be fully verified, "
+                "because there is no usable ETag or checksum"
+            )
         text = _say_all(section("notes:", notes), describe_losses(losses))
         require_accepted(losses, is_moved=bool(self._move and self._move.journal))
         if self._move:
-            self._move.begin()  # a volume without objects is closed to MinIO too
+            self._move.begin()  # lock MinIO out even if there were no objects to move
         for one in (one for one in folders.own if text and not one.problem):
             write_file(one.path / REPORT_FILE, f"{text}\n".encode(), 0o600)
         names = tuple(name.encode(errors="replace").decode() for name in [*losses.first][:_NAMES_MAX])
@@ -318,10 +337,10 @@ class Takeover:
         _record(folders, replace(state, finished=now))
         for one in (one for one in folders.own if not one.problem):
             shutil.rmtree(one.path / RECORD_NAME, ignore_errors=True)
-        left = "MinIO's files are unchanged, and `trilith status` names them"
+        left = "MinIO's files are unchanged, and `trilith status` shows where they are"
         if state.moves:
             remove_empty_buckets(layout.folders, {*surveyed} - {*buckets})
-            left = f"what was not moved stays in {', '.join([MINIO_NAME, *buckets])}"
+            left = f"the files that were not moved remain in {', '.join([MINIO_NAME, *buckets])}"
         say(f"the takeover is finished; {left}")
 
     def _compare(self, folders: FolderSet, state: TakeoverConfig) -> None:
@@ -334,21 +353,22 @@ class Takeover:
             if (volume := Volume(given, self.variables)).buckets():
                 found = fingerprint(volume)
         except (TrilithError, OSError) as error:
-            say(f"MinIO's data cannot be read, and so counts as changed: {error}")
+            say(f"MinIO's data cannot be read, so it is treated as changed: {error}")
             found = f"{sum(stamps) % 2**32:08x}"
         if found != state.fingerprint:
             require_accepted_change(found, self.spec.folders)
-        with suppress(Unavailable, OSError):  # a server starts also on read-only drives
+        with suppress(Unavailable, OSError):  # the server must also start on read-only drives
             _record(folders, replace(state, fingerprint=found, stamps=stamps))
 
 
 def _record(folders: FolderSet, state: TakeoverConfig) -> None:
-    """Write the section durably to each folder that works. Raises Unavailable (NotStored)."""
+    """Durably write the configuration section `takeover` to each working folder. Raises Unavailable (NotStored) if no
+    drive accepts it."""
     edit_config(
         str(folders.base), lambda document: document.update(takeover=msgspec.json.decode(msgspec.json.encode(state)))
     )
     if cause := folders.refresh(trusts_base=True):
-        raise Unavailable("NotStored", f"the end of the takeover is on no drive: {cause}")
+        raise Unavailable("NotStored", f"the state of the takeover could not be saved on any drive: {cause}")
 
 
 def _say_all(*texts: str) -> str:
@@ -358,8 +378,8 @@ def _say_all(*texts: str) -> str:
 
 
 def _abort_uploads(client: S3Client, bucket: str) -> None:
-    """Abort all unfinished uploads in a bucket. A killed start may have begun uploads that the import's record
-    lacks."""
+    """Abort all unfinished multipart uploads in a bucket. An interrupted run may have started uploads that are missing
+    from the import record."""
     while uploads := [*client.document(path_of(bucket), {"uploads": "", "encoding-type": "url"}).all("Upload")]:
         for one in uploads:
             path = path_of(bucket, unquote_plus(one.value("Key") or ""))
@@ -368,7 +388,11 @@ def _abort_uploads(client: S3Client, bucket: str) -> None:
 
 @contextmanager
 def closed_ports(listens: Iterable[str], certificate: tuple[str, str] | None) -> Iterator[Callable[[int], None]]:
-    """Yields a function that sets the percentage in the responses. Raises Refused (CannotListen, BadKeys)."""
+    """Respond with 503 on the server's ports during the `with` block, and yield a function that sets the progress
+    percentage in the responses.
+
+    Raises Refused (CannotListen) if a port cannot be bound, and Refused (BadKeys) if the certificate is invalid.
+    """
     tls = Certificate(*certificate).context if certificate else None
     with mmap.mmap(-1, 1) as percent, ExitStack() as running:
         with ExitStack() as bound:
@@ -378,14 +402,14 @@ def closed_ports(listens: Iterable[str], certificate: tuple[str, str] | None) ->
 
 
 def _serve_until_signal(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
-    for number in (signal.SIGINT, signal.SIGTERM):  # the parent's handlers would raise inside trio
+    for number in (signal.SIGINT, signal.SIGTERM):  # the inherited signal handlers would raise inside trio
         signal.signal(number, signal.SIG_DFL)
     trio.run(_serve, sockets, tls, percent)
 
 
 async def _serve(sockets: list[socket.socket], tls: ssl.SSLContext | None, percent: mmap.mmap) -> None:
     def reason() -> str:
-        return f"Trilith is taking over the data of MinIO, and serves afterwards; {percent[0]} % are copied"
+        return f"Trilith is taking over MinIO's data, and will serve requests afterwards; {percent[0]} % copied"
 
     async with trio.open_nursery() as nursery:
         for one in sockets:

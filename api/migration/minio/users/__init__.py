@@ -1,1 +1,1 @@
-"""Imports the users, groups, policies and access keys of MinIO, from its export or from its drives."""
+"""Imports MinIO's users, groups, policies and access keys, either from its IAM export or from its drives."""

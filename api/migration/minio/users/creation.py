@@ -1,8 +1,9 @@
-"""Creates MinIO's users here, in the form that `mc admin` gives them.
+"""Creates MinIO's users in this cluster, in the same form as `mc admin` would create them.
 
 The users become IAM users in the account of the root key. That account also owns the buckets that the root key imports,
-just as all buckets in MinIO belong to one account. Each step can be repeated, and keys are created last. A name that
-this cluster uses for another user, group or policy is left out, because its permissions would go to the wrong users.
+just as all buckets in MinIO belong to one account. Each step can be repeated, and access keys are created last. A name
+that this cluster already uses for a different user, group or policy is skipped, because its permissions would go to the
+wrong users.
 """
 
 import json
@@ -25,13 +26,14 @@ from api.protocols.s3.protocol import xml
 from cluster.errors import Refused, suppress_refused
 
 _BUILT_IN = "arn:aws:iam::aws:policy/"
-_DENY_ALL = "AWSDenyAll"  # earlier releases gave it to a disabled group
+_DENY_ALL = "AWSDenyAll"  # earlier releases attached this policy to a disabled group
 _BARRING = '{"Version":"2012-10-17","Statement":[{"Sid":"NotImported","Effect":"Deny","Action":"*","Resource":"*"}]}'
 _FORM = {"content-type": "application/x-www-form-urlencoded"}
 
 
 class Creation:
-    """Applies a plan, and adds what this cluster refuses to the plan's losses."""
+    """Creates the users, groups, policies and keys of a plan. Items that this cluster rejects are added to the plan's
+    losses."""
 
     def __init__(self, plan: UserPlan, access: Access, operator: Access) -> None:
         self._plan, self._export, self._access = plan, plan.export, access
@@ -42,7 +44,11 @@ class Creation:
         self.existing: list[str] = []
 
     def run(self) -> None:
-        """Create everything. Raises Refused (AccessDenied), Unavailable and OutcomeUnknown."""
+        """Create all policies, users, groups and access keys of the plan.
+
+        Raises Refused (AccessDenied) if the caller lacks the permissions, and Unavailable or OutcomeUnknown if the
+        cluster fails.
+        """
         plan = self._plan
         with self._client, self._operator:
             account = _account(self._access)
@@ -53,7 +59,7 @@ class Creation:
             for name in plan.users:
                 if not self._try(f"user {name}", partial(self._user, name)):
                     plan.keys.pop(name, None)
-                    plan.withhold([name], "is left out")
+                    plan.withhold([name], "was not imported")
             for name, group in self._export.groups.items():
                 if not self._try(f"group {name}", partial(self._group, name)):
                     self._lack_group(name, group.members or ())
@@ -78,20 +84,23 @@ class Creation:
             if (stored := self._document(found)) == _BARRING:
                 self._call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=text, SetAsDefault="true")
             elif _meaning(stored) != _meaning(text):
-                raise Refused("NameTaken", "this cluster has another policy of this name")
+                raise Refused("NameTaken", "this cluster already has a different policy with this name")
             self.existing.append(f"policy {name}")
         self._arns[name] = arn
 
     def _bar(self, name: str, account: str) -> None:
-        """Let the name of a policy that is left out deny everything, until an import can create that policy."""
+        """Create a deny-all placeholder under the name of a policy that could not be imported. A later import can
+        replace it with the real policy."""
         arn, notes = f"arn:aws:iam::{account}:policy/{name}", self._plan.notes
         what = f"tokens of OpenID Connect that name the policy {name}"
-        notes[what] = "they get the policies of this cluster, and so may have more rights than in MinIO"
-        with suppress(Refused):  # the name is not valid here, or another policy has it
+        notes[what] = "they get the policies that exist in this cluster, and so may have more permissions than in MinIO"
+        with suppress(Refused):  # the name is invalid in this cluster, or conflicts with another policy
             if (found := self._find("Policy", name, PolicyArn=arn)) is None:
                 self._call("CreatePolicy", PolicyName=name, PolicyDocument=_BARRING)
             if found is None or self._document(found) == _BARRING:
-                notes[what] = "they get no rights, because a policy that denies everything has taken its name"
+                notes[what] = (
+                    "they get no permissions, because a deny-all placeholder was created under that policy's name"
+                )
 
     def _document(self, policy: xml.Node) -> str:
         which = {"PolicyArn": policy.value("Arn") or "", "VersionId": policy.value("DefaultVersionId") or ""}
@@ -99,17 +108,23 @@ class Creation:
         return unquote(version.value("Document") or "")
 
     def _find(self, kind: str, name: str, **which: str) -> xml.Node | None:
-        """Find a `User`, `Group` or `Policy`. Raises Refused (NameTaken) if its name differs in letter case, because
-        MinIO treats such names as different."""
+        """Look up a `User`, `Group` or `Policy`, and return None if it does not exist.
+
+        Raises Refused (NameTaken) if the existing name differs in letter case, because MinIO treats such names as
+        different.
+        """
         with suppress_refused("NoSuchEntity"):
             found = xml.required_child(self._call(f"Get{kind}", **which), kind)
             if (stored := found.value(f"{kind}Name")) != name:
-                raise Refused("NameTaken", f"its name differs only in letter case from the {kind.lower()} {stored}")
+                raise Refused(
+                    "NameTaken", f"its name differs only in letter case from the existing {kind.lower()} {stored}"
+                )
             return found
         return None
 
     def _new_user(self, name: str, path: str) -> bool:
-        """Create a user, unless an earlier import has. Returns whether the user has this path."""
+        """Create a user, unless an earlier import has already created it. Return whether the user has the IAM path
+        `path`."""
         if (found := self._find("User", name, UserName=name)) is None:
             self._call("CreateUser", UserName=name, Path=path)
             self.created["users"] += 1
@@ -118,7 +133,7 @@ class Creation:
         is_imported = name in keys or keys & self._export.keys.keys()
         expected = ["ClusterAdministrator"] if path == OF_ROOT else self._export.user_policies.get(name, ())
         if not is_imported and (keys or not has_path or self._has_other_policies("User", name, expected)):
-            raise Refused("NameTaken", "this cluster has another user of this name")
+            raise Refused("NameTaken", "this cluster already has a different user with this name")
         self.existing.append(f"user {name}")
         return has_path
 
@@ -146,7 +161,7 @@ class Creation:
             self._call("CreateGroup", GroupName=name)
             self.created["groups"] += 1
         elif self._has_other_policies("Group", name, self._export.group_policies.get(name, ())):
-            raise Refused("NameTaken", "this cluster has a group of this name with other policies")
+            raise Refused("NameTaken", "this cluster already has a group with this name and different policies")
         else:
             self.existing.append(f"group {name}")
         if group.status != "enabled":
@@ -159,21 +174,27 @@ class Creation:
         self._attach_all("Group", name, self._export.group_policies.get(name, ()), members)
 
     def _stand_ins(self) -> None:
-        """Create the stand-ins for external users and groups. Only the directory knows the members of a group. So if a
-        stand-in is missing, all users of LDAP count as lacking its policies."""
+        """Create the local users and groups that represent external identities from LDAP and OpenID Connect.
+
+        Only the LDAP directory has the members of a group. So if one of these cannot be created, all LDAP users are
+        treated as lacking its policies.
+        """
         plan = self._plan
         for name, one in plan.stand_ins.items():
             what = f"{one.kind.lower()} {shown_in(one.path)}"
             if not self._try(what, partial(self._stand_in, name, one, what)):
-                plan.withhold([name], "is left out")
+                plan.withhold([name], "was not imported")
                 plan.lacks(plan.stand_ins.keys() - plan.claimed.keys(), one.policies or self._export.policies)
         for name, policies in plan.claimed.items():
             if lost := [policy for policy in policies if f"policy {policy}" in plan.losses]:
-                plan.withhold([name], f"has the policy {lost[0]}, which is left out")
+                plan.withhold([name], f"has the policy {lost[0]}, which was not imported")
 
     def _stand_in(self, name: str, one: StandIn, what: str) -> None:
-        """Create one stand-in with its policies. External users sign in without a key, so withholding keys would not
-        stop them. The stand-in is therefore disabled if it lacks a policy that may have a Deny."""
+        """Create the local user or group that represents one external identity, and attach its policies.
+
+        External users sign in without an access key, so withholding keys would not stop them. The user or group is
+        therefore disabled if it lacks a policy that may contain a Deny.
+        """
         kind, which = one.kind, {f"{one.kind}Name": name}
         if self._find(kind, name, **which) is None:
             self._call(f"Create{kind}", Path=one.path, **which)
@@ -185,13 +206,15 @@ class Creation:
         if one.policies is None or any(map(self._plan.may_deny, lost)):
             inline = DISABLED if kind == "User" else DISABLED_GROUP
             self._call(f"Put{kind}Policy", PolicyName=inline, PolicyDocument=DISABLING_POLICY, **which)
-            remedy = f"`mc admin {kind.lower()} enable` enables it"
-            self._plan.losses[f"rights of {what}"] = f"it is disabled, because it may lack a Deny; {remedy}"
+            remedy = f"to enable it, run `mc admin {kind.lower()} enable`"
+            self._plan.losses[f"permissions of {what}"] = (
+                f"it was imported as disabled, because a policy that may contain a Deny is missing; {remedy}"
+            )
 
     def _lack_group(self, name: str, members: Sequence[str]) -> None:
         self._plan.lacks(members, self._export.group_policies.get(name, ()))
         if self._export.groups[name].status != "enabled":
-            self._plan.withhold(members, f"would have more rights outside the disabled group {name}")
+            self._plan.withhold(members, f"would have more permissions without membership in the disabled group {name}")
 
     def _attach_all(self, kind: str, name: str, policies: Sequence[str], users: Sequence[str]) -> None:
         for policy in policies:
@@ -205,14 +228,15 @@ class Creation:
             raise Refused("NoSuchPolicy", "the policy was not imported")
 
     def _key(self, name: str, key: PlannedKey) -> None:
-        # An earlier release has narrowed a key of root by the policy of a user with another path. That policy stays.
+        # An earlier release restricted such a root key with the policy of a user that has another IAM path. That user
+        # keeps its policy, and does not become an administrator.
         if key.of_root and self._new_user(name, OF_ROOT):
             self._call("AttachUserPolicy", UserName=name, PolicyArn=ADMINISTRATOR)
         if name not in self._keys_of(key.user):
             self._operator.send_json("POST", f"/users/{quote(key.user, safe='')}/keys", key.fields).body()
             self.created["keys"] += 1
         else:
-            if key.is_active and "external" not in key.fields:  # the directory may be set up later
+            if key.is_active and "external" not in key.fields:  # LDAP or OpenID Connect may not be configured yet
                 self._require_working(name, key.fields["secret_key"])
             self.existing.append(f"key {name}")
         if not key.is_active:
@@ -222,11 +246,13 @@ class Creation:
         try:
             _account(replace(self._access, access_key=access_key, secret_key=secret_key, session_token=""))
         except Refused:
-            raise Refused("KeyExists", "this access key exists already, inactive or with another secret key") from None
+            raise Refused(
+                "KeyExists", "this access key already exists, but is inactive or has a different secret key"
+            ) from None
 
 
 def _account(access: Access) -> str:
-    """The number of the account of a key. Raises Refused if the key is wrong."""
+    """Return the account id of an access key. Raises Refused if the key is invalid."""
     with S3Client(access, service="sts") as client:
         answer = client.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", {}, _FORM).body()
     result = xml.parse(answer, root_of(answer)).find("GetCallerIdentityResult")
@@ -234,14 +260,14 @@ def _account(access: Access) -> str:
 
 
 def _meaning(document: str) -> object:
-    """A value by which policies are compared. It uses the translation of a policy, because a cluster at a lower feature
-    level has stored only that."""
+    """Return a normalized form of a policy, for comparison. It is based on the translated policy, because a cluster at
+    a lower feature level has stored only the translation."""
     return _unordered(json.loads(parse(document, "identity").translation or document))
 
 
 def _unordered(value: object) -> object:
-    """The value with sets in place of its lists, because MinIO exports actions and resources in another order each
-    time."""
+    """Recursively convert the lists in a value to sets, because MinIO exports actions and resources in a different
+    order each time."""
     if isinstance(value, dict):
         return frozenset((name, _unordered(each)) for name, each in value.items() if name != "Sid")
     return frozenset(map(_unordered, value)) if isinstance(value, list) else value

@@ -1,13 +1,12 @@
-"""The ZIP file that `mc admin cluster iam export` writes: JSON files in the folder `iam-assets`. Pure.
+"""Parses the ZIP file that `mc admin cluster iam export` writes. It contains JSON files in the folder `iam-assets`,
+each of which maps names to values.
 
-| file | an object by name of |
-|---|---|
-| policies.json | policy documents |
-| users.json | `secretKey`, `status`; the name is the access key |
-| groups.json | `members`, `status` |
-| svcaccts.json | access keys that belong to a `parent`, perhaps with a `sessionPolicy` |
-| user_mappings.json, group_mappings.json | `policy`: names of policies, with commas |
-| stsuser_mappings.json | the same for users of LDAP and OpenID Connect |
+* policies.json: policy documents.
+* users.json: `secretKey` and `status`. The user's name is also its access key.
+* groups.json: `members` and `status`.
+* svcaccts.json: access keys that belong to a `parent`, optionally with a `sessionPolicy`.
+* user_mappings.json and group_mappings.json: `policy`, a comma-separated list of policy names.
+* stsuser_mappings.json: `policy` for users from LDAP and OpenID Connect.
 """
 
 import re
@@ -29,7 +28,7 @@ _FILE_BYTES_MAX = 256 * MIB
 
 
 class ExportedUser(msgspec.Struct, frozen=True):
-    """A user. Its name is its access key."""
+    """A user in MinIO's IAM export. The user's name is also its access key."""
 
     secret: str = msgspec.field(name="secretKey")
     status: str = "enabled"
@@ -39,7 +38,8 @@ class ExportedUser(msgspec.Struct, frozen=True):
 
 
 class ExportedGroup(msgspec.Struct, frozen=True):
-    """A group. Only Silo writes `revoked_before`, and `grants` with the time at which each member was added."""
+    """A group in MinIO's IAM export. Only Silo, a fork of MinIO, writes `revoked_before`, and `grants` with the time at
+    which each member was added."""
 
     members: tuple[str, ...] | None = None
     status: str = "enabled"
@@ -47,7 +47,8 @@ class ExportedGroup(msgspec.Struct, frozen=True):
     grants: dict[str, str] | None = msgspec.field(name="memberGrants", default=None)
 
     def since_revocation(self) -> "ExportedGroup":
-        """The group without the members of an earlier group of its name. Raises ValueError for an invalid time."""
+        """Return the group without the members that belonged to an earlier, deleted group of the same name. Raises
+        ValueError if a time is invalid."""
         if not (revoked_ns := nanoseconds(self.revoked_before)):
             return self
         members = (one for one in self.members or () if nanoseconds((self.grants or {}).get(one)) > revoked_ns)
@@ -55,7 +56,7 @@ class ExportedGroup(msgspec.Struct, frozen=True):
 
 
 class ExportedKey(msgspec.Struct, frozen=True):
-    """An additional access key (service account) of `parent`."""
+    """An additional access key (service account) of the user `parent`."""
 
     parent: str
     secret: str = msgspec.field(name="secretKey")
@@ -71,13 +72,13 @@ class ExportedKey(msgspec.Struct, frozen=True):
 
     @property
     def is_external(self) -> bool:
-        """Whether the parent is a user of LDAP, OpenID Connect or an identity plugin."""
+        """Whether the key belongs to a user from LDAP, OpenID Connect or an identity plugin."""
         is_named_so = "=" in self.parent or self.parent.startswith("custom:")
         return is_named_so or not (self.claims or {}).keys().isdisjoint({"ldapUser", "iss", "roleArn", "sub"})
 
 
 class PolicyMapping(msgspec.Struct, frozen=True):
-    """The policies of a user or group."""
+    """The policies that are attached to a user or group, as a comma-separated list."""
 
     policy: str = ""
 
@@ -88,9 +89,12 @@ class PolicyMapping(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Export:
-    """The content of the file. `external` has the policies of users of LDAP and OpenID Connect. Only MinIO's drives
-    give `unreadable`, with reasons for entries such as `user NAME`, `policy NAME` and `policies of group NAME`.
-    `is_of_silo` means that Silo, a fork of MinIO, has written some of the records."""
+    """MinIO's users, groups, policies and access keys, from its IAM export or from its drives.
+
+    `external` contains the policies of users from LDAP and OpenID Connect. `unreadable` is filled only when reading the
+    drives. It maps entries such as `user NAME`, `policy NAME` and `policies of group NAME` to the reason. `is_of_silo`
+    means that Silo, a fork of MinIO, has written some of the records.
+    """
 
     policies: Mapping[str, dict[str, Any]] = field(default_factory=dict)
     users: Mapping[str, ExportedUser] = field(default_factory=dict)
@@ -104,8 +108,12 @@ class Export:
 
 
 def nanoseconds(text: str | None) -> int:
-    """A time in Unix nanoseconds; 0 for none, and for the years 1 and 1970, which mean never. Silo orders some changes
-    by one nanosecond. Raises ValueError for an invalid time."""
+    """Parse an ISO 8601 time into Unix nanoseconds. This precision is needed because Silo orders some changes by one
+    nanosecond.
+
+    The result is 0 for no time, and for the years 1 and 1970, which mean never. Raises ValueError if the time is
+    invalid.
+    """
     if not text:
         return 0
     digits = re.search(r"\.([0-9]+)", text)
@@ -114,13 +122,15 @@ def nanoseconds(text: str | None) -> int:
 
 
 def read_export(path: Path | IO[bytes]) -> Export:
-    """Read the file. Raises Refused (NotAnExport), without quoting its content."""
+    """Read the ZIP file of MinIO's IAM export. Raises Refused (NotAnExport) if the file is invalid. The message never
+    quotes its content."""
     try:
         with zipfile.ZipFile(path) as archive:
             entries = {PurePosixPath(entry.filename).name: entry for entry in archive.infolist()}
             if "users.json" not in entries:
                 raise Refused(
-                    "NotAnExport", f"{path} has no users.json; `mc admin cluster iam export` writes such files"
+                    "NotAnExport",
+                    f"{path} does not contain users.json; create the file with `mc admin cluster iam export`",
                 )
 
             def load[T](name: str, shape: type[T]) -> dict[str, T]:
@@ -128,7 +138,7 @@ def read_export(path: Path | IO[bytes]) -> Export:
                 if entry is None:
                     return {}
                 if entry.file_size > _FILE_BYTES_MAX:
-                    raise Refused("NotAnExport", f"{name} in {path} has {entry.file_size} bytes")
+                    raise Refused("NotAnExport", f"{name} in {path} is too large: it has {entry.file_size} bytes")
                 return decode_json(archive.read(entry), dict[str, shape] | None) or {}  # type: ignore[valid-type, arg-type]
 
             mappings = [
@@ -149,4 +159,4 @@ def read_export(path: Path | IO[bytes]) -> Export:
     except (zipfile.BadZipFile, NotImplementedError, RuntimeError) as error:
         raise Refused("NotAnExport", f"{path} is not a readable ZIP file: {error}") from error
     except ValueError as error:
-        raise Refused("NotAnExport", f"a file in {path} does not have the expected form: {error}") from None
+        raise Refused("NotAnExport", f"a file in {path} does not have the expected format: {error}") from None

@@ -1,4 +1,5 @@
-"""What MinIO's users of LDAP and OpenID Connect become in this cluster (`api.core.access.external`). Pure."""
+"""Maps MinIO's users from LDAP and OpenID Connect to identities in this cluster (`api.core.access.external`). Does no
+I/O."""
 
 from typing import Literal, NamedTuple
 
@@ -9,7 +10,8 @@ from cluster.oidc import role_name
 
 
 class StandIn(NamedTuple):
-    """The user or group for a DN or a person. `policies` is None if MinIO's list of them cannot be read."""
+    """The local user or group that represents an LDAP DN or an OpenID Connect user. `policies` is None if MinIO's list
+    of its policies cannot be read."""
 
     kind: Literal["User", "Group"]
     path: str
@@ -17,7 +19,8 @@ class StandIn(NamedTuple):
 
 
 def ldap_stand_ins(export: Export) -> dict[str, StandIn]:
-    """The stand-ins for the DNs that have policies, by their names. Only a name of LDAP has a `=`."""
+    """Return the local user or group for each LDAP DN that has policies, by name. A DN is recognized by the `=` that it
+    contains."""
     found: dict[str, StandIn] = {}
     mappings = {"user": export.user_policies, "external user": export.external, "group": export.group_policies}
     for title, mapping in mappings.items():
@@ -26,13 +29,17 @@ def ldap_stand_ins(export: Export) -> dict[str, StandIn]:
         for dn, policies in {**mapping, **unreadable}.items():
             if "=" in dn and policies != () and dn not in export.users and dn not in export.groups:
                 new = StandIn("Group" if title == "group" else "User", stand_in_path(dn))
-                before = found.get(name := stand_in_name(dn), new).policies  # of another spelling
+                before = found.get(name := stand_in_name(dn), new).policies  # merge with other spellings of the DN
                 found[name] = new._replace(policies=None if before is None or policies is None else before + policies)
     return found
 
 
 def external_user(export: Export, key: ExportedKey) -> ExternalUser:
-    """The user of a key. MinIO keeps the policies of a user's last token by the key's parent. Raises Refused."""
+    """Return the LDAP or OpenID Connect user who owns an access key.
+
+    MinIO stores the policies of a user's last token under the key's parent. Raises Refused (ExternalUser) if the user
+    comes from an identity plugin, or if required claims are missing.
+    """
     given = key.claims or {}
     claims = {name: tuple(map(str, one)) if isinstance(one, list) else str(one) for name, one in given.items() if one}
     if "=" in key.parent and isinstance(login := claims.get("ldapUsername"), str):
@@ -43,5 +50,8 @@ def external_user(export: Export, key: ExportedKey) -> ExternalUser:
         clients = [one for one in clients if role.endswith(f"/{role_name(one)}")]
     policies = export.external.get(key.parent, ())
     if not (clients and "iss" in claims and "sub" in claims and (role or policies)):
-        raise Refused("ExternalUser", f"its user {key.parent} is one of an identity plugin, or its claims are missing")
+        raise Refused(
+            "ExternalUser",
+            f"its user {key.parent} comes from an identity plugin, or lacks the required OpenID Connect claims",
+        )
     return web_user((claims | {"aud": clients[0]}).items(), policies)

@@ -1,10 +1,11 @@
-"""Decides which of MinIO's stored users, groups and keys were in force, so that an import grants no new right. Pure.
+"""Decides which of MinIO's stored users, groups and keys were actually in effect, so that an import grants no new
+permissions. Does no I/O.
 
-While MinIO uses LDAP, it refuses the users that were created in MinIO itself, with their groups and their keys. Their
-records stay on its drives and in its export. Neither the drives nor the export say whether MinIO uses LDAP, so the
-import takes that fact from MinIO's variables, or guesses it from records that name a DN of a directory.
+While MinIO uses LDAP, it rejects its local users, along with their groups and keys. Their records remain on its drives
+and in its export. Neither the drives nor the export state whether MinIO uses LDAP, so the import reads that from
+MinIO's variables, or infers it from records that contain an LDAP DN.
 
-MinIO 2024-12 behaves in this way. MinIO 2024-02 still accepted its own users beside those of LDAP.
+MinIO 2024-12 behaves in this way. MinIO 2024-02 still accepted its local users in addition to LDAP users.
 """
 
 import re
@@ -16,22 +17,28 @@ from api.core.access.policies.minio import has_deny
 from api.migration.minio.users.export import Export
 from api.operator.minio.config.variables import Variables
 
-_IDLE = "it is left out, because MinIO uses LDAP, and then refuses it too (except in releases up to early 2024)"
+_IDLE = (
+    "it was not imported, because MinIO uses LDAP and therefore ignores its local users, "
+    "groups and keys (except in releases up to early 2024)"
+)
 _UNKNOWN = (
-    "MinIO has records of LDAP, and refuses its own users while it uses LDAP; if it does not use LDAP, set "
-    "MINIO_IDENTITY_LDAP_ENABLE=off and import again"
+    "MinIO appears to use LDAP, in which case it rejects its local users; if it does not use LDAP, "
+    "set MINIO_IDENTITY_LDAP_ENABLE=off and import again"
 )
 _UNTOLD = (
-    "MinIO refuses them if it uses LDAP, which its records do not say; in that case remove them here. "
-    "MINIO_IDENTITY_LDAP_ENABLE=on or off tells an import"
+    "MinIO's data does not show whether it uses LDAP. If it does, it rejects these local users, "
+    "and you should remove them from this cluster. To tell the import, set MINIO_IDENTITY_LDAP_ENABLE=on or off"
 )
 _OTHER_SPELLING = re.compile(r"(^|,)[a-z]*[A-Z][A-Za-z]*=|(?<!\\), | =|= ")
-"""A DN in another form than the one to which MinIO converts the DNs of the directory."""
+"""Matches a DN that is not in the normalized form to which MinIO converts the DNs from the LDAP directory."""
 
 
 class InForce(NamedTuple):
-    """`export` has the records to import. `losses` names each record that is left out although MinIO may have obeyed
-    it, and `notes` names each other difference. Both map a name, such as `user anna`, to the reason."""
+    """The IAM records that were in effect in MinIO, and what was filtered out.
+
+    `export` contains the records to import. `losses` lists each omitted record that may have been in effect, and
+    `notes` lists the other differences. Both map a name, such as `user anna`, to the reason.
+    """
 
     export: Export
     notes: dict[str, str]
@@ -39,16 +46,17 @@ class InForce(NamedTuple):
 
 
 def stated_ldap(variables: Variables) -> bool | None:
-    """Whether MinIO uses LDAP; None if its variables do not say. Raises Refused (BadConfig) for an invalid switch."""
+    """Return whether MinIO's variables enable LDAP, or None if they do not specify it. Raises Refused (BadConfig) if
+    the value is neither on nor off."""
     is_enabled = variables.switch("IDENTITY_LDAP_ENABLE")
     return (bool(variables.text("IDENTITY_LDAP_SERVER_ADDR")) or None) if is_enabled is None else is_enabled
 
 
 def in_force(export: Export, *, uses_ldap: bool | None) -> InForce:
-    """Leave MinIO's own users, groups and keys out of an export if MinIO uses LDAP.
+    """Remove MinIO's local users, groups and keys from an export if MinIO uses LDAP.
 
-    `uses_ldap` is None if MinIO's variables do not say. These records are then left out, and reported as losses, if any
-    record of the export names a DN.
+    `uses_ldap` is None if MinIO's variables do not specify it. In that case, these records are removed and reported as
+    losses if any record in the export contains a DN.
     """
     export, notes = _with_effective_dns(export)
     names = [*export.external, *export.group_policies, *(key.parent for key in export.keys.values())]
@@ -72,21 +80,27 @@ def in_force(export: Export, *, uses_ldap: bool | None) -> InForce:
 
 
 def _with_effective_dns(export: Export) -> tuple[Export, dict[str, str]]:
-    """Leave out the policies that are attached to a DN as if it were one of MinIO's own users. Returns the rest of the
-    export, and notes for the report.
+    """Remove the policy attachments that treat an LDAP DN as a local MinIO user. Return the rest of the export, and
+    notes for the report.
 
-    MinIO ignores such an attachment since 2024, and obeyed it before. If one of its policies may deny something, the
-    attachment is reported as unreadable, because the user may have more permissions without it.
+    MinIO has ignored such attachments since 2024, but applied them before. If one of the policies may contain a Deny,
+    the attachment is reported as unreadable, because the user may have more permissions without it.
     """
     misplaced = {dn: names for dn, names in export.user_policies.items() if "=" in dn and dn not in export.users}
     notes, unreadable = dict[str, str](), dict(export.unreadable)
     for dn, names in misplaced.items():
         may_deny = any(has_deny(export.policies.get(name, {})) or f"policy {name}" in unreadable for name in names)
-        reason = "they are stored among those of MinIO's own users, where MinIO's later releases ignore them"
+        reason = (
+            "they are attached to an LDAP DN as if it were a local user, and newer MinIO releases ignore such "
+            "attachments"
+        )
         (unreadable if may_deny else notes)[f"policies of user {dn}"] = reason
     for dn in (*export.external, *export.group_policies):
         if "=" in dn and _OTHER_SPELLING.search(dn):
-            notes[f"policies of {dn}"] = "they apply to any spelling of this DN, and in MinIO only to the exact one"
+            notes[f"policies of {dn}"] = (
+                "in Trilith they apply to every spelling of this DN, whereas in MinIO they apply only to this exact "
+                "spelling"
+            )
     return replace(export, user_policies=_without(export.user_policies, misplaced), unreadable=unreadable), notes
 
 

@@ -1,10 +1,12 @@
-"""Decides what MinIO's users, groups, policies and keys become in this cluster. Pure.
+"""Plans how MinIO's users, groups, policies and access keys are created in this cluster. Does no I/O.
 
-* Nobody gets more permissions than in MinIO. A user who would lack a policy with a Deny gets no keys.
-* A key whose user does not exist is dead in MinIO, unless that user is the current root user. It stays dead.
-* A token of OpenID Connect can name any policy. So a policy that is left out is `barred` if a token would get more
-  permissions without it: because it may have a Deny, or because it replaces a built-in policy.
-* Whatever works in MinIO and would not work here is a loss.
+* Nobody gets more permissions than in MinIO. A user who would lack a policy with a Deny gets no access keys.
+* An access key whose user does not exist does not work in MinIO, unless that user is the current root user. Such a key
+  is not imported.
+* An OpenID Connect token can reference any policy. So a policy that is not imported gets a deny-all placeholder
+  (`barred`) if a token would get more permissions without it: because it may contain a Deny, or because it overrides a
+  built-in policy.
+* Anything that works in MinIO and would not work in this cluster is reported as a loss.
 """
 
 import contextlib
@@ -38,21 +40,23 @@ _BUILT_IN = {
     "readwrite": "s3:*",
     "writeonly": "s3:PutObject",
 }
-"""The policies that every MinIO has, and this cluster too, with the actions that they allow on all buckets."""
+"""The built-in policies that both MinIO and this cluster have, with the actions that they allow on all buckets."""
 
 _STRICTER_IN_SILO = (
-    "they have MinIO's meaning. Unlike Silo, that lets s3:DeleteObject delete versions too, and lets the resource "
-    "BUCKET/* cover changes of the bucket's settings"
+    "policies are interpreted as in MinIO. Unlike Silo, MinIO lets s3:DeleteObject also delete versions, "
+    "and lets the resource BUCKET/* cover changes to the bucket's settings"
 )
 _STALE_IN_SILO = (
-    "Silo's export also lists a user who was deleted and created again; compare with `mc admin group info` there"
+    "Silo's export can list outdated members who were deleted and then recreated; "
+    "compare the members with `mc admin group info` on Silo"
 )
 
 _FATAL = ("AccessDenied", "InvalidClientTokenId", "SignatureDoesNotMatch")
 
 
 class PlannedKey(NamedTuple):
-    """A key, with its `fields` in the operator API. A key `of_root` belongs to a new user with the key's name."""
+    """An access key to create, with its `fields` for the operator API. `of_root` means that the key belonged to MinIO's
+    root user, and is given to a new user with the key's name."""
 
     user: str
     fields: dict[str, Any]
@@ -61,21 +65,24 @@ class PlannedKey(NamedTuple):
 
 
 class UserPlan:
-    """`policies` has the documents to create, and `built_in` the names of the policies that this cluster has itself.
-    `losses` and `notes` map what is left out to the reason. `root_user` is empty if its name is unknown, and
-    `uses_ldap` is None if it is unknown whether MinIO uses LDAP."""
+    """The users, groups, policies and access keys to create in this cluster.
+
+    `policies` contains the documents to create, and `built_in` the names of the policies that this cluster already has.
+    `losses` and `notes` map each omitted or changed item to the reason. `root_user` is empty if its name is unknown,
+    and `uses_ldap` is None if it is unknown whether MinIO uses LDAP.
+    """
 
     def __init__(self, export: Export, root_user: str, now: datetime, *, uses_ldap: bool | None = False) -> None:
         export, self.notes, left_out = in_force(export, uses_ldap=uses_ldap)
         self.export, self._root_user, self._now = export, root_user, now
-        self._differing = defaultdict[str, list[str]](list)  # the policies that have each difference
+        self._differing = defaultdict[str, list[str]](list)  # the policies affected by each difference from MinIO
         self.policies: dict[str, str] = {}
         self.built_in = _BUILT_IN.keys() - export.policies.keys() - self._unreadable("policy ")
         self.keys: dict[str, PlannedKey] = {}
         self.losses = {**export.unreadable, **left_out}
-        self.of_other_roots: dict[str, str] = {}  # the parent of each key that is left out for that reason
+        self.of_other_roots: dict[str, str] = {}  # the owner of each key that is skipped as belonging to an old root
         self.stand_ins = ldap_stand_ins(export)
-        self.claimed: dict[str, tuple[str, ...]] = {}  # the policies from an issuer, by stand-in
+        self.claimed: dict[str, tuple[str, ...]] = {}  # the policies in each OpenID Connect user's token
         self._plan_policies()
         for name, user in export.users.items():
             with self.attempt(f"user {name}"):
@@ -87,24 +94,26 @@ class UserPlan:
         self._plan_groups()
         self._withhold_keys()
         for difference, names in self._differing.items():
-            title = f"rights by {', '.join(names)}"
+            title = f"permissions granted by {', '.join(names)}"
             self.notes[title] = "; ".join(filter(None, (self.notes.get(title), difference)))
         if export.is_of_silo:
-            self.notes["rights by all policies"] = _STRICTER_IN_SILO
+            self.notes["permissions granted by all policies"] = _STRICTER_IN_SILO
 
     @property
     def barred(self) -> list[str]:
-        """The policies that are left out so far, and whose names must give a token no permissions."""
+        """The policies that are not imported so far and need a deny-all placeholder, so that a token that references
+        them gets no permissions."""
         lost = (one for one in (*self.export.policies, *self._unreadable("policy ")) if f"policy {one}" in self.losses)
         return [name for name in lost if name in _BUILT_IN or self.may_deny(name)]
 
     def is_missing(self, policy: str) -> bool:
-        """Whether MinIO has no policy of exactly this name."""
+        """Return whether MinIO has no policy with exactly this name."""
         return policy not in {*self.export.policies, *_BUILT_IN, *self._unreadable("policy ")}
 
     @contextlib.contextmanager
     def attempt(self, what: str) -> Iterator[None]:
-        """Enter a refusal in `losses`, unless it refuses the caller's own key."""
+        """Catch a refusal and add it to `losses` under the name `what`. A refusal of the caller's own credentials is
+        raised."""
         try:
             yield
         except Refused as error:
@@ -113,17 +122,17 @@ class UserPlan:
             self.losses[what] = reason_of(error)
 
     def lacks(self, users: Iterable[str], policies: Iterable[str]) -> None:
-        """Note that these users do not get these policies. If one of the policies may have a Deny, the users get no
-        keys."""
+        """Record that these users will not get these policies. If one of the policies may contain a Deny, the users get
+        no access keys."""
         for policy in policies:
             if self.may_deny(policy):
-                self.withhold(users, f"would have more rights without the policy {policy}")
+                self.withhold(users, f"would have more permissions without the policy {policy}, which is missing")
 
     def may_deny(self, policy: str) -> bool:
         return f"policy {policy}" in self.export.unreadable or has_deny(self.export.policies.get(policy, {}))
 
     def withhold(self, users: Iterable[str], why: str) -> None:
-        """Leave out the keys of these users."""
+        """Remove the access keys of these users from the plan, and report them as losses."""
         names = {*users}
         for access_key in [access_key for access_key, key in self.keys.items() if key.user in names]:
             with self.attempt(f"key {access_key}"):
@@ -143,17 +152,23 @@ class UserPlan:
                     continue
                 self.policies[name] = text = self._imported(f"policy {name}", document)
                 if unknown := dict.fromkeys(unknown_actions(text)):
-                    self.notes[f"in policy {name}"] = f"{', '.join(unknown)}: actions that no request needs here"
+                    self.notes[f"in policy {name}"] = (
+                        f"these actions have no effect in this cluster: {', '.join(unknown)}"
+                    )
                 for other in (one for one in _BUILT_IN if one != name and one.lower() == name.lower()):
-                    self.notes[f"rights by policy {other}"] = f"tokens get none, because {name} hides that policy"
+                    self.notes[f"permissions granted by policy {other}"] = (
+                        "tokens that reference this built-in policy get no permissions from it, "
+                        f"because the policy {name} differs only in letter case and hides it"
+                    )
         for name in sorted(used - export.policies.keys() - self.built_in - self._unreadable("policy ")):
-            self.notes[f"policy {name}"] = "it is attached, but MinIO does not have it either"
+            self.notes[f"policy {name}"] = "it is attached to a user or group, but does not exist in MinIO"
 
     def _imported(self, what: str, document: Mapping[str, Any]) -> str:
-        """The text to store for a policy. Raises Refused (MalformedPolicy)."""
+        """Return the text to store in this cluster for one of MinIO's policies. Raises Refused (MalformedPolicy) if the
+        policy is invalid."""
         parse(marked(document), "identity")
         if any(one.get("Action") == [] for one in listed(document.get("Statement"))):
-            raise Refused("MalformedPolicy", "MinIO has stored it with an empty Action, and cannot load it either")
+            raise Refused("MalformedPolicy", "the policy has an empty Action, so MinIO cannot load it either")
         for difference in dict.fromkeys(differences(document)):
             self._differing[difference].append(what)
         return parse(marked(narrowed(document)), "identity").text
@@ -161,28 +176,28 @@ class UserPlan:
     def _plan_key(self, name: str, key: ExportedKey) -> None:
         expires, of_root = _expiry(key.expiration), key.parent not in self.export.users and not key.is_external
         if expires is not None and expires <= self._now:
-            self.notes[f"key {name}"] = "it has expired"
+            self.notes[f"key {name}"] = "the key has expired, and was not imported"
             return
         external = external_user(self.export, key) if key.is_external else None
         if f"user {key.parent}" in self.losses:
-            raise Refused("NoSuchUser", f"its user {key.parent} is left out")
+            raise Refused("NoSuchUser", f"its user {key.parent} was not imported")
         if of_root and not self._root_user:
             remedy = "if that is MinIO's current root user, set MINIO_ROOT_USER to this name and import again"
             raise Refused("NoSuchUser", f"it belongs to {key.parent}; {remedy}")
         if of_root and key.parent != self._root_user:
-            why = f"its user {key.parent} is neither a user nor the root user {self._root_user}"
-            self.notes[f"key {name}"] = f"it does not work in MinIO either: {why}"
+            why = f"its owner {key.parent} is neither an existing user nor the root user {self._root_user}"
+            self.notes[f"key {name}"] = f"the key does not work in MinIO either: {why}"
             self.of_other_roots[name] = key.parent
             return
         if name in self.export.users:
-            raise Refused("KeyExists", "a user has the same name")
+            raise Refused("KeyExists", "a user has the same name as this access key")
         fields = _fields(name, key.secret)
         fields["description"] = f"[{key.name}] {key.description}".rstrip() if key.name else key.description
         if expires is not None:
             fields["expires"] = expires.isoformat()
         if (document := _policy_of(key)) is not None:
             if not document.get("Statement"):
-                raise Refused("NoRights", "its policy has no statement")
+                raise Refused("NoRights", "the key's policy has no statements")
             fields["policy"] = json.loads(self._imported(f"key {name}", document))
         user = name if of_root else key.parent
         if external is not None:
@@ -191,24 +206,28 @@ class UserPlan:
 
     def _plan_groups(self) -> None:
         for name in self._unreadable("group "):
-            self.losses[f"group {name}"] += "; if it is disabled in MinIO, its members have more rights without it"
+            self.losses[f"group {name}"] += (
+                "; if the group is disabled in MinIO, its members have more permissions in this cluster"
+            )
         for name, group in self.export.groups.items():
             if group.revoked_before and group.members:
                 self.notes[f"members of group {name}"] = _STALE_IN_SILO
             if group.status != "enabled":
-                remedy = "`mc admin group enable` enables it"
-                self.notes[f"rights of group {name}"] = f"it is disabled, so its members may do nothing; {remedy}"
+                remedy = "to enable it, run `mc admin group enable`"
+                self.notes[f"permissions of group {name}"] = (
+                    f"the group is disabled, so its members are denied all access; {remedy}"
+                )
 
     def _plan_external(self, user: ExternalUser) -> str:
-        """The name of the user's stand-in."""
+        """Plan the local user that represents an external user, and return its name."""
         self.stand_ins.setdefault(stand_in_name(user), StandIn("User", stand_in_path(user)))
         if isinstance(user, WebUser):
             self.claimed[stand_in_name(user)] = user.policies
         return stand_in_name(user)
 
     def _withhold_keys(self) -> None:
-        """Leave out the keys of users who would lack a Deny. A list of policies or members that cannot be read counts
-        as having every policy or every user."""
+        """Remove the access keys of users who would lack a Deny. An unreadable list of policies or members is assumed
+        to contain every policy or every user."""
         export = self.export
         every = [*export.policies, *self._unreadable("policy ")]
         holders = [(f"user {name}", [name], export.user_policies.get(name, ())) for name in self.users]
@@ -221,7 +240,8 @@ class UserPlan:
 
 
 def _is_unchanged(name: str, document: Mapping[str, Any]) -> bool:
-    """Whether a policy is a built-in one as MinIO defines it. MinIO's export has those too."""
+    """Return whether a policy is one of MinIO's built-in policies, with its original definition. MinIO's export
+    includes the built-in policies."""
     statements = [one for one in listed(document.get("Statement")) if isinstance(one, dict)]
     is_general = all(
         {name for name, value in one.items() if value} <= {"Sid", "Effect", "Action", "Resource"}
@@ -239,7 +259,8 @@ def _fields(access_key: str, secret_key: str) -> dict[str, Any]:
 
 
 def _policy_of(key: ExportedKey) -> Mapping[str, Any] | None:
-    """The policy that narrows a key; None if the key has all permissions of its user. MinIO decides by the claims."""
+    """Return the policy that restricts an access key, or None if the key has all permissions of its user. As in MinIO,
+    the token's claims take precedence."""
     claims, document = key.claims or {}, key.session_policy
     with contextlib.suppress(*UNDECODABLE, ValueError, TypeError):
         if encoded := claims.get("sessionPolicy"):
@@ -248,14 +269,15 @@ def _policy_of(key: ExportedKey) -> Mapping[str, Any] | None:
             return None
         if isinstance(document, dict):
             return document if any(document.values()) else None
-    raise Refused("MalformedPolicy", "its policy cannot be read")
+    raise Refused("MalformedPolicy", "the key's policy cannot be parsed")
 
 
 def _expiry(text: str | None) -> datetime | None:
-    """When a key expires. MinIO writes the year 1 or 1970 for never."""
+    """Parse the expiry time of an access key. Return None if it never expires, which MinIO writes as the year 1 or
+    1970."""
     if not text:
         return None
     with contextlib.suppress(ValueError):
         if (found := datetime.fromisoformat(text)).tzinfo:
             return found if found.timestamp() > 0 else None
-    raise Refused("InvalidArgument", f"its expiry {text[:40]!r} cannot be read")
+    raise Refused("InvalidArgument", f"the key's expiry time {text[:40]!r} cannot be parsed")

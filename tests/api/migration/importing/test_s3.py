@@ -89,7 +89,8 @@ def test_versions_and_delete_markers_keep_their_order_also_when_the_record_is_lo
     assert list(content(new, "history")) == list(content(old, "history"))
     assert client_of_target[1:] == tuple(keys(new, "history"))[1:]
     set_versioning(old, "history", "Suspended")
-    assert "stays Enabled here" in run(source, target, "history").output  # the record knew who enabled it
+    # The lost record showed who had enabled versioning.
+    assert "remains Enabled in this cluster" in run(source, target, "history").output
     set_versioning(new, "history", "Suspended")
     put(old, "history", "a", b"replaces the null version")
     assert run(source, target, "history").exit_code == 0

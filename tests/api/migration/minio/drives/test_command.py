@@ -121,8 +121,10 @@ async def test_an_export_gives_each_key_the_access_that_it_had(tmp_path):
         assert code == 8
         assert "MINIO_ROOT_USER" in report["left_out"]["key of-root"]
         code, report = target.run("iam", export, "--json", MINIO_ROOT_USER="", SOURCE_ACCESS_KEY_ID="old-root")
-        wider = "rights by policy lister, key narrow-of-root, key narrow-of-writer"
-        assert (code, report["left_out"].keys()) == (0, {"key of-former-root", "rights of group off", wider}), report
+        wider = "permissions granted by policy lister, key narrow-of-root, key narrow-of-writer"
+        assert (code, report["left_out"].keys()) == (0, {"key of-former-root", "permissions of group off", wider}), (
+            report
+        )
         assert target.run("minio", drive, "--no-users")[0] == 0
         target.assert_access(facts_in(tmp_path)["access"])
 

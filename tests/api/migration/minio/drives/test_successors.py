@@ -74,7 +74,7 @@ def test_what_silo_has_deleted_or_revoked_gives_no_right(volume):
     assert (plan.losses, {*plan.keys}, plan.export.policies) == ({}, {"ann", "bob", "after"}, {})
     assert {name: one.members for name, one in plan.export.groups.items()} == {"staff": ("bob",), "again": ()}
     assert (plan.export.user_policies, plan.export.group_policies) == ({"bob": ("readonly",)}, {})
-    assert "Unlike Silo" in plan.notes["rights by all policies"]
+    assert "Unlike Silo" in plan.notes["permissions granted by all policies"]
 
 
 @pytest.mark.parametrize(

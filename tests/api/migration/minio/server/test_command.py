@@ -77,7 +77,7 @@ def test_each_folder_is_a_disk(folders, shape):
     ("words", "variables", "reason"),
     [
         ("d{1..4}", {}, "three dots"),
-        ("d{4...1}", {}, "rising"),
+        ("d{4...1}", {}, "ascending"),
         ("d{1...999999999}", {}, "at most 64"),
         ("d d/e", {}, "inside another"),
         ("http://node{1...4}/d", {}, "trilith autojoin"),
@@ -86,10 +86,10 @@ def test_each_folder_is_a_disk(folders, shape):
         ("d", {"DEFAULT_BUCKETS": "photos:open"}, "download"),
         ("d", {"BROWSER": "perhaps"}, "on or off"),
         ("d --interface eth0", {}, "--address"),
-        ("d", {"API_ROOT_ACCESS": "off"}, "cannot be obeyed"),
-        ("d", {"KMS_KES_ENDPOINT": "https://kes.test"}, "cannot be obeyed"),
-        ("d", {"POLICY_PLUGIN_URL": "https://opa.test"}, "cannot be obeyed"),
-        ("d", {"AUDIT_KAFKA_ENABLE_a": "on"}, "cannot be obeyed"),
+        ("d", {"API_ROOT_ACCESS": "off"}, "cannot be honored"),
+        ("d", {"KMS_KES_ENDPOINT": "https://kes.test"}, "cannot be honored"),
+        ("d", {"POLICY_PLUGIN_URL": "https://opa.test"}, "cannot be honored"),
+        ("d", {"AUDIT_KAFKA_ENABLE_a": "on"}, "cannot be honored"),
         ("d", {"DISTRIBUTED_MODE_ENABLED": "yes"}, "autojoin"),
         ("d", {"SCHEME": "https", "CERTS_DIR": "certs"}, "public.crt"),
     ],
@@ -190,7 +190,7 @@ def test_protecting_variables_are_obeyed():
     made = config("d1")
     assert (made.coded, made.timings.console_session_s, made.audit.reads) == ("5+3", 5400, True)
     assert made.audit.webhook == "https://$authorization:Splunk%201@log.test/in"
-    assert "EC:4 cannot be obeyed" in run("server d{1...8}", code=1, STORAGE_CLASS_STANDARD="EC:4")
+    assert "EC:4 cannot be honored" in run("server d{1...8}", code=1, STORAGE_CLASS_STANDARD="EC:4")
 
 
 def test_a_variable_wins_over_a_stored_key_for_as_long_as_it_is_set():

@@ -104,11 +104,13 @@ def test_the_end_survives_damage_and_nothing_is_copied_again(volume):
     value = re.search(r"changes-\w+", volume.start(1))[0]
     volume.start(TRILITH_ACCEPT_LOSSES=value)
     volume.run_minio(deletes="locked/held")
-    assert "two states" in volume.start(1, TRILITH_ACCEPT_LOSSES=value)
+    assert "have diverged" in volume.start(1, TRILITH_ACCEPT_LOSSES=value)
     assert volume.copies == 1
 
 
-@pytest.mark.parametrize(("deletes", "reason", "code"), [("", "still runs", 0), ("locked/free", "has changed", 1)])
+@pytest.mark.parametrize(
+    ("deletes", "reason", "code"), [("", "is still running", 0), ("locked/free", "has changed", 1)]
+)
 def test_a_running_minio_prevents_the_end(volume, deletes, reason, code):
     volume.meanwhile = lambda: volume.run_minio(deletes=deletes)
     assert reason in volume.start(1)

@@ -192,7 +192,7 @@ def test_what_is_left_out_gives_nobody_more_rights(target: Access, operator: Acc
             with raises_code(Refused, "InvalidAccessKeyId"):
                 allowed(target, prefix + name, secret, "GET", "/")
     notes = json.loads(CliRunner().invoke(main, ["import", "iam", *line, "--json"]).stdout)["left_out"]
-    assert notes["tokens of OpenID Connect that name the policy refused"].startswith("they get no rights")
+    assert notes["tokens of OpenID Connect that name the policy refused"].startswith("they get no permissions")
     assets["policies"]["refused"] = {"Statement": [deny]}
     write_export(file, assets)
     CliRunner().invoke(main, ["import", "iam", *line])
