@@ -1,7 +1,7 @@
-"""How long the stewards take to restore a lost disk, and how much that delays clients.
+"""Measures how long the stewards take to repair the data of a lost disk, and how much the repair delays clients.
 
-The stewards, the state machine, the budgets and the ceilings are the product's. They run in virtual time, on the
-hardware of `chaos.sim.speeds`.
+The stewards, the state machine, the disk budgets and the bandwidth limits are the product's own code. They run in
+virtual time, on the simulated hardware of `chaos.sim.speeds`.
 """
 
 from collections.abc import Sequence
@@ -30,20 +30,23 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
 
 HOST_DISKS = 12
-"""Disks of one host, which is a zone and has a steward. There are at least three hosts."""
+"""The number of disks per host. Each host is a zone and runs a steward, and there are at least three hosts."""
 
 SETTLE_S = 20.0
-"""The stewards have divided the slices after this time."""
+"""How long to wait at the start for the stewards to divide the work among themselves."""
 
 BASELINE_DISK_S = 3000.0
-"""The time in which clients are measured before the loss, summed over all disks."""
+"""How long client latency is measured before the disk is lost, in seconds summed over all disks."""
 
 STUCK_S = 120.0
 
 
 class RepairTime(msgspec.Struct, kw_only=True):
-    """The repair of a disk that held `files`. `hours` is the time for `DISK_FILES` at the same rate, from the moment
-    at which the disk fails. `busy` has the share of the time in which each kind of hardware worked, on average."""
+    """Measurements of the repair of a lost disk that held `files` files.
+
+    `hours` extrapolates the rate to a disk with `DISK_FILES` files, counted from the moment at which the disk fails.
+    `busy` has the average utilization of each kind of hardware.
+    """
 
     disks: int
     coded: bool
@@ -58,13 +61,15 @@ class RepairTime(msgspec.Struct, kw_only=True):
 
 
 def run(disks: int, files: int, *, coded: bool) -> RepairTime:
-    """Lose one of the disks. Raises RuntimeError if the repair gets stuck."""
+    """Simulate the loss of one disk, and measure its repair. Raises RuntimeError if the repair gets stuck."""
     world = World(0, Transcript(), VirtualClock())
     loss = _Loss(world, disks, files, coded=coded)
     with decoding_without_bytes():
         run_world(world, loss.play)
     if loss.result is None:
-        raise RuntimeError(f"the repair on {disks} disks made no file for {STUCK_S:.0f} s")
+        raise RuntimeError(
+            f"the repair in a cluster of {disks} disks is stuck: it has recreated no file for {STUCK_S:.0f} s"
+        )
     return loss.result
 
 
@@ -111,7 +116,11 @@ class _Loss:
         await self._measure(load)
 
     async def _measure(self, load: Load) -> None:
-        """The rate counts from the first commit of a copy to the last, so it includes the slow end of the repair."""
+        """Measure the repair, and store the measurements in `result`.
+
+        The rate is computed from the commit of the first copy to the commit of the last, so it includes the slow end of
+        the repair.
+        """
         lost_at, before = trio.current_time(), load.take_p99_ms()
         if not await self._until_added(1):
             return
@@ -119,7 +128,8 @@ class _Loss:
         first_at, busy_s = self._added_at[0], self._busy_s()
         if not await self._until_added(files := len(self._added_at) + len(self._lacking)):
             return
-        took_s = trio.current_time() - first_at + COMMIT_S  # the first copies began before their commit
+        # The first copies started `COMMIT_S` before they were committed.
+        took_s = trio.current_time() - first_at + COMMIT_S
         links = [link for host in self._hosts for link in (host.inbound, host.outbound)]
         self.result = RepairTime(
             disks=len(self._daemons),

@@ -1,4 +1,4 @@
-"""Simulates one seed, from its first event to the last check."""
+"""Runs one seed of the Raft simulator, from its first event to the final check."""
 
 from collections.abc import Callable, Sequence
 
@@ -16,12 +16,14 @@ CALM_S = 1.5
 """How long a cluster runs before the first fault."""
 
 FAULTS_S = 10.0
-"""How long faults are injected by default (chosen so that 200 seeds take less than two minutes)."""
+"""How long faults are injected by default. With this value, 200 seeds take less than two minutes."""
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """The result of a seed with `size` nodes. `broken` is the violated invariant and how it was violated; empty if none
-    was."""
+    """The result of one simulated seed with `size` nodes.
+
+    `broken` names the violated invariant and describes the violation. It is empty if no invariant was violated.
+    """
 
     seed: int
     size: int
@@ -35,7 +37,7 @@ class Outcome(msgspec.Struct, frozen=True):
 def simulate(
     seed: int, size: int | None = None, *, seconds: float = FAULTS_S, transcript: Transcript | None = None
 ) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the Raft simulator. A violation is returned in the outcome, not raised."""
     return run_with_faults(Cluster(World(seed, transcript or Transcript()), size), seconds)
 
 
@@ -45,7 +47,7 @@ def simulate_scenario(name: str, seed: int) -> Outcome:
 
 
 def run_with_faults(cluster: Cluster, seconds: float, scenarios: Sequence[str] = SCENARIOS) -> Outcome:
-    """Run a new cluster: without faults, then with faults for `seconds`, then until it has recovered."""
+    """Run a new cluster without faults, then with faults for `seconds`, and then until it has recovered."""
     world, faults = cluster.world, Faults(cluster, scenarios)
 
     def run() -> None:
@@ -59,10 +61,11 @@ def run_with_faults(cluster: Cluster, seconds: float, scenarios: Sequence[str] =
 
 
 def outcome_of(cluster: Cluster, run: Callable[[], None]) -> Outcome:
-    """Call `run`, which runs the cluster and may raise Violation."""
+    """Call `run`, which drives the cluster, and return the outcome. A Violation from `run` becomes part of the
+    outcome."""
     world, broken = cluster.world, ""
     try:
-        with capture_logs():  # the product's log lines have the real time in them
+        with capture_logs():  # hides the product's log lines, which contain the real time
             run()
     except Violation as violation:
         broken = str(violation)

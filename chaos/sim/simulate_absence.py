@@ -1,9 +1,13 @@
-"""A member is away twice while clients write, and returns each time. Besides the invariants of the cluster:
+"""Simulates a member that is down twice while clients write, and returns each time.
 
-* Within its allowance it returns by the log, although all other members were restarted meanwhile.
-* Beyond its allowance the others keep only their tails.
-* A snapshot that takes too long makes no log exceed its limit, and is not installed.
-* A snapshot that only outlasts the tail is the last one, and comes from a follower.
+In addition to the invariants of the cluster, it checks these rules of log retention:
+
+* If the member's absence is within the retention allowance, it catches up from the log, even though all other members
+  were restarted meanwhile.
+* Beyond the allowance, the other members keep only the tails of their logs.
+* A snapshot transfer that takes too long does not make any log exceed its limit, and the snapshot is not installed.
+* If a snapshot transfer only outlasts the log tail, no second snapshot is needed, and the snapshot comes from a
+  follower.
 """
 
 from collections.abc import Callable
@@ -20,7 +24,8 @@ from cluster.limits import KIB
 from metaraft.snapshot.log_retention import Allowance
 
 STEP_S = 5.0
-"""Long enough for clients to write more than the tail, and for two cuts of the log."""
+"""The length of each phase. It is long enough for clients to write more than the retained log tail, and for two log
+compactions."""
 
 PATIENCE_S = 30.0
 
@@ -29,7 +34,7 @@ _CRAMPED = Allowance(TAIL_BYTES, TAIL_BYTES, TAIL_BYTES)
 
 
 def simulate_absence(seed: int) -> Outcome:
-    """Run one seed. A violation is part of the outcome."""
+    """Run one seed of the absent-member simulation. A violation is returned in the outcome, not raised."""
     cluster = Cluster(World(seed, Transcript()), 3, scripted=True)
     cluster.limits = replace(cluster.limits, journal_segment_bytes=2 * KIB, append_bytes_max=64 * KIB)
     return outcome_of(cluster, _Absence(cluster).run)
@@ -57,7 +62,7 @@ class _Absence:
         self._cluster.world.run(STEP_S)
         last_index = self._cluster.checker.twins[self._away.slot].last_index
         if any(process.journal.first_index > last_index for process in self._cluster.running()):
-            raise Violation("retention", "a member has cut entries that the absent one lacks")
+            raise Violation("retention", "a member has dropped log entries that the absent member still needs")
         self._away.start()
         self._expect_return(snapshots=0)
 
@@ -65,18 +70,18 @@ class _Absence:
         self._away.end(power_cut=False)
         self._allow(_CRAMPED)
         self._cluster.world.run(STEP_S)
-        self._expect_cut("the log is kept beyond the allowance")
+        self._expect_cut("the log is retained beyond the retention allowance")
         self._allow(_KEEPING)
-        self._expect_cut("the log is kept for a member that needs a snapshot anyway")
+        self._expect_cut("the log is retained for a member that needs a snapshot anyway")
         self._allow(_CRAMPED)
         self._cluster.verify_extra_s = 2 * STEP_S
         self._away.start()
-        self._expect("no snapshot is made", lambda: self._counts["snapshots made"] > 0)
-        self._expect_cut("a snapshot holds more log than there is room for", 2 * STEP_S)
+        self._expect("no snapshot was created for the returning member", lambda: self._counts["snapshots made"] > 0)
+        self._expect_cut("a slow snapshot transfer retains more log than the limit allows", 2 * STEP_S)
         self._allow(_KEEPING)
         self._expect_return(snapshots=1)
         if not self._counts["snapshots begun by followers"]:
-            raise Violation("retention", "only the leader sent snapshots, although a follower was current")
+            raise Violation("retention", "only the leader sent snapshots, although a follower was up to date")
 
     def _allow(self, allowance: Allowance) -> None:
         self._cluster.allowances = dict.fromkeys(self._cluster.slots, allowance)
@@ -89,9 +94,9 @@ class _Absence:
     def _expect_return(self, *, snapshots: int) -> None:
         checker = self._cluster.checker
         twin = checker.twins[self._away.slot]
-        self._expect("the member does not catch up", lambda: twin.last_index >= len(checker.committed))
+        self._expect("the returning member does not catch up", lambda: twin.last_index >= len(checker.committed))
         if (installed := self._counts["snapshots installed"]) != snapshots:
-            raise Violation("retention", f"the member has installed {installed} snapshots, not {snapshots}")
+            raise Violation("retention", f"the returning member installed {installed} snapshots instead of {snapshots}")
 
     def _expect(self, otherwise: str, holds: Callable[[], bool], seconds: float = PATIENCE_S) -> None:
         if not self._cluster.wait(seconds, holds):

@@ -1,12 +1,12 @@
-"""Simulates copies without end beside different clients, and checks the rules of `chunkd.budget`.
+"""Simulates continuous background copies alongside different client loads, and checks the rules of `chunkd.budget`.
 
-| invariant | says |
+| invariant | meaning |
 |---|---|
 | idle disk | background work gets all the time of a disk without clients |
-| quarter | it gets about a quarter while clients wait, also if a single client pauses between its calls |
-| latency | a client waits for one turn at most |
+| quarter | background work gets about a quarter while clients wait, even if one client pauses between its calls |
+| latency | a client waits for at most one background transfer |
 | deadline | a transfer that gets no budget is refused before its deadline |
-| ceiling | copies leave room on the link of a host |
+| ceiling | copies leave spare bandwidth on the link of a host |
 """
 
 from collections.abc import Sequence
@@ -26,11 +26,11 @@ from cluster.limits import CHUNK_BYTES, MIB, Timings
 SECONDS = 20.0
 DEADLINE_S = 2.0
 COPIES = 24
-"""Copies at a time: more than a busy disk serves before their deadline."""
+"""The number of concurrent copies. It is more than a busy disk can serve before their deadline."""
 
 
 def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the disk budget simulation. A violation is returned in the outcome, not raised."""
     world = World(seed, transcript or Transcript(), VirtualClock())
     run_seed(world, lambda _nursery: _play(world))
     return outcome_of(world, COPIES, "disks")
@@ -38,23 +38,28 @@ def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
 
 async def _play(world: World) -> None:
     if (share := await _copy_from(world, [Drive(Host())])) < 0.95:
-        world.fail("idle disk", f"background work got {share:.0%}")
+        world.fail("idle disk", f"background work got only {share:.0%} of an idle disk's time")
     for clients, pause_s in ((2, 0.0), (1, 0.001)):
         drive = Drive(Host())
         async with trio.open_nursery() as nursery:
             for _ in range(clients):
                 nursery.start_soon(_read_forever, world, drive, pause_s)
             if not 0.15 <= (share := await _copy_from(world, [drive])) <= 0.27:
-                world.fail("quarter", f"background work got {share:.0%} beside {clients} clients")
+                world.fail(
+                    "quarter",
+                    f"background work got {share:.0%} of the disk's time with {clients} clients, "
+                    "instead of about a quarter",
+                )
             nursery.cancel_scope.cancel()
     host = Host(LINK_BYTES_PER_S / 10)
     await _copy_from(world, [Drive(host) for _ in range(12)])
     if host.outbound.wait_s_max > Timings().heartbeat_s:
-        world.fail("ceiling", f"a heartbeat would wait {host.outbound.wait_s_max:.2f} s for the link")
+        world.fail("ceiling", f"a heartbeat would wait {host.outbound.wait_s_max:.2f} s for the network link")
 
 
 async def _copy_from(world: World, sources: Sequence[Drive]) -> float:
-    """Copy to idle disks for `SECONDS`, and return the share of the first source's time that the copies got."""
+    """Copy from the sources to idle disks for `SECONDS`, and return the share of the first source's time that the
+    copies got."""
 
     async def copy_forever(target: Drive) -> None:
         while True:
@@ -62,7 +67,7 @@ async def _copy_from(world: World, sources: Sequence[Drive]) -> float:
             with trio.move_on_at(deadline) as waiting, suppress(Unavailable):
                 await target.copy([world.random.randint(MIB, CHUNK_BYTES)], world.random.choice(sources), deadline)
             if waiting.cancelled_caught:
-                world.fail("deadline", "a busy disk did not respond")
+                world.fail("deadline", "a busy disk neither served nor refused a copy before its deadline")
 
     with trio.move_on_after(SECONDS):
         async with trio.open_nursery() as nursery:
@@ -76,6 +81,8 @@ async def _read_forever(world: World, drive: Drive, pause_s: float) -> None:
         began = trio.current_time()
         await drive.serve_client(SEEK_S)
         if (took_s := trio.current_time() - began) > read_s(CHUNK_BYTES) + 3 * SEEK_S:
-            world.fail("latency", f"a read took {took_s:.3f} s")
+            world.fail(
+                "latency", f"a client read took {took_s:.3f} s, so it waited for more than one background transfer"
+            )
         if pause_s:
             await trio.sleep(pause_s)

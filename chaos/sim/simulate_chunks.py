@@ -1,5 +1,7 @@
-"""Simulates the data path and the steward for one seed: clients and faults, then time to settle, and the last
-checks."""
+"""Runs one seed of the chunk simulator, which covers the data path and the steward.
+
+Clients and faults run first. Then the cluster gets time to settle, and the final checks run.
+"""
 
 import random
 import traceback
@@ -24,11 +26,13 @@ from metaraft.protocol import model
 from metaraft.protocol.model import Coded
 
 OPERATIONS = 20_000
-"""Operations of clients in one seed (some three virtual minutes)."""
+"""The number of client operations in one seed. They take about three virtual minutes."""
 
 SETTLE_S = 3000.0
-"""The longest time that it may take until everything is where it belongs (a daemon that has failed often is not
-relied on for up to ten minutes, whatever the other timings are)."""
+"""The time within which every chunk must be where it belongs after the faults stop.
+
+It is long because a daemon that has failed often is avoided for up to ten minutes, whatever the other timings are.
+"""
 
 CHECK_S = 10.0
 
@@ -38,12 +42,14 @@ CODINGS = (Coded(4, 2), Coded(2, 1), Coded(3, 2))
 def simulate(
     seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None, coded: bool = False
 ) -> Outcome:
-    """Run one seed, with buckets that keep replicas or are all `coded`. A violation is part of the outcome, not an
-    exception."""
+    """Run one seed of the chunk simulator. A violation is returned in the outcome, not raised.
+
+    All buckets use erasure coding if `coded` is set, and replication otherwise.
+    """
     stripes = stripes_of(CODINGS[seed % len(CODINGS)]) if coded else None
     world = World(seed, transcript or Transcript(), VirtualClock(), stripes)
     cluster = Cluster(world, world.random.randint(6, 7) if coded else world.random.randint(4, 6))
-    with patch.object(model, "CODED_BYTES_MIN", 0):  # so that small parts are coded
+    with patch.object(model, "CODED_BYTES_MIN", 0):  # so that even small parts are erasure-coded
         run_seed(world, partial(_play, cluster, operations))
     return outcome_of(world, len(cluster.checker.registered), "disks")
 
@@ -58,14 +64,14 @@ async def _play(cluster: Cluster, operations: int, nursery: trio.Nursery) -> Non
         changes.start_soon(operator.change_nodes)
         changes.start_soon(operator.change_copies)
         changes.start_soon(faults.inject)
-        while world.operations:  # noqa: ASYNC110 - virtual time
+        while world.operations:  # noqa: ASYNC110 - polls in virtual time
             await trio.sleep(CHECK_S)
         world.is_faulty = False
         faults.end()
         changes.cancel_scope.deadline = trio.current_time() + SETTLE_S
     if changes.cancel_scope.cancelled_caught:
-        world.fail("convergence", "the operator's last command has not succeeded")
-    while world.late:  # noqa: ASYNC110 - virtual time
+        world.fail("convergence", "the operator's last command still fails long after the faults have stopped")
+    while world.late:  # noqa: ASYNC110 - polls in virtual time
         await trio.sleep(CHECK_S)
     cluster.checker.check_all()
     cluster.checker.check_counts(cluster.state.rows)
@@ -83,10 +89,10 @@ def outcome_of(world: World, size: int, nodes: str) -> Outcome:
 
 
 def run_seed(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> None:
-    """As `run_world`, but an exception counts as a violation."""
+    """Run `play` in virtual time with `run_world`, and record any exception as a violation."""
     try:
         run_world(world, play)
-    except* Exception as errors:  # noqa: BLE001 - an assertion of the product has failed, or one of ours
+    except* Exception as errors:  # noqa: BLE001 - a failed assertion in the product or in the simulator
         world.trace("!!", "{}", "".join(traceback.format_exception(errors)))
         world.broken = world.broken or f"no crash: {errors.exceptions[0]!r}"
 
@@ -109,14 +115,15 @@ def run_world(world: World, play: Callable[[trio.Nursery], Awaitable[None]]) -> 
 
 
 async def _without_thread[T](function: Callable[..., T], *arguments: object, **_options: object) -> T:
-    """A thread would end at another virtual time in each run."""
+    """Replace `trio.to_thread.run_sync` with a direct call, because a real thread would finish at a different virtual
+    time in each run."""
     await trio.lowlevel.checkpoint()
     return function(*arguments)
 
 
 @contextmanager
 def _deterministic(seed: int) -> Iterator[None]:
-    """Let trio and the product draw the same numbers each time, and start no threads."""
+    """Make trio and the product deterministic during the context: seed their random sources, and start no threads."""
     core: Any = trio._core._run
     before, state = core._ALLOW_DETERMINISTIC_SCHEDULING, random.getstate()
     core._ALLOW_DETERMINISTIC_SCHEDULING = True
@@ -135,7 +142,7 @@ def _deterministic(seed: int) -> Iterator[None]:
 
 @contextmanager
 def _logging_to(transcript: Transcript) -> Iterator[None]:
-    """Add the product's log to the transcript."""
+    """Redirect the product's log to the transcript during the context."""
 
     def record(_logger: object, _method: str, event: Any) -> Any:
         transcript.record(trio.current_time(), event.pop("part", ""), "{} {}", (event.pop("event"), event))

@@ -1,5 +1,8 @@
-"""Simulates change feeds for one seed: clients and lifecycle change objects, and two stewards deliver the changes,
-while stewards die or pause, and targets fail."""
+"""Runs one seed of the change feed simulator.
+
+Clients and lifecycle rules change objects, and two stewards deliver the changes, while stewards crash or pause and
+targets fail.
+"""
 
 from contextlib import suppress
 from functools import partial
@@ -33,10 +36,11 @@ from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.feeds import GetFeed
 
 OPERATIONS = 1500
-"""Operations of clients in one seed (about a simulated minute)."""
+"""The number of client operations in one seed. They take about one simulated minute."""
 
 SETTLE_S = 90
-"""How long the targets may take to catch up (far more than a pause and a lease)."""
+"""The time within which the targets must catch up after the faults stop. It is far longer than a pause plus a lease
+timeout."""
 
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=DAY_MS / 1000, feed_retention_s=5.0)
 _SUBSCRIBERS = {bucket: (Subscriber("one"), Subscriber("two", blocks=bucket == "plain")) for bucket in BUCKETS}
@@ -45,7 +49,7 @@ type _Targets = dict[tuple[str, str], Target]
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the change feed simulator. A violation is returned in the outcome, not raised."""
     return simulate_with(partial(_play, Limits(feed_bytes_max=(4 * KIB, GIB)[seed % 2])), seed, operations, transcript)
 
 
@@ -67,7 +71,7 @@ async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> N
         if not missing:
             break
         if not seconds_left:
-            world.fail("delivery", f"{missing[0]} never arrives")
+            world.fail("delivery", f"a change was never delivered to its target: {missing[0]}")
     for fault in wrong_feed_rows(state.rows, DEFAULT_SPACE):
         world.fail("feed", fault)
 
@@ -110,6 +114,6 @@ async def _inject(
         elif kind == "replay":
             with suppress(TrilithError):
                 found = (await meta.read(GetFeed(bucket))).state
-                assert found is not None, "the feed has subscriptions"
+                assert found is not None, "the feed must exist, because the bucket has subscriptions"
                 subscription = random.choice(found.subscriptions).subscription
                 await meta.commit(ReplayChanges(subscription.id, found.feed.floor))

@@ -1,4 +1,5 @@
-"""Simulates lifecycle for one seed: two stewards race clients, while processes die and clocks go wrong."""
+"""Runs one seed of the lifecycle simulator: two stewards race against clients, while processes crash and clocks go
+wrong."""
 
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -29,12 +30,13 @@ from metaraft.protocol.queries.objects import VersionsFound
 from metaraft.rows.schema import LEVEL
 
 OPERATIONS = 3000
-"""Operations of clients in one seed (some 60 simulated days)."""
+"""The number of client operations in one seed. They take about 60 simulated days."""
 
 CLIENTS = 3
 
 SETTLE_DAYS = 60
-"""How long it may take until all that is due has gone (far more than a lease and all rules take)."""
+"""The simulated days within which everything that is due must have expired. This is far longer than a lease timeout or
+any rule takes."""
 
 _DAY_S = DAY_MS / 1000
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=_DAY_S)
@@ -44,21 +46,23 @@ type Play = Callable[[ClockedWorld, trio.Nursery], Awaitable[None]]
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the lifecycle simulator. A violation is returned in the outcome, not raised."""
     return simulate_with(_play, seed, operations, transcript)
 
 
 def simulate_with(play: Play, seed: int, operations: int, transcript: Transcript | None, stewards: int = 2) -> Outcome:
-    """Run one seed of a simulation in a world with clocks."""
+    """Run `play` for one seed in a `ClockedWorld`, whose leader can have a wrong clock, and return the outcome."""
     world = ClockedWorld(seed, transcript or Transcript(), VirtualClock())
     world.operations = operations
-    with patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3]):  # so that steps end within a key
+    # Small steps, so that a scan also stops between the versions of one key.
+    with patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3]):
         run_seed(world, partial(play, world))
     return outcome_of(world, stewards, "stewards")
 
 
 async def run_clients(world: World, client: Task, *disturbances: Task) -> None:
-    """Run the clients until no operation is left. Only meanwhile the world is faulty, and `disturbances` run."""
+    """Run the clients until no operation is left. Faults are enabled, and the `disturbances` tasks run, only during
+    this time."""
     world.is_faulty = True
     async with trio.open_nursery() as faults:
         for disturbance in disturbances:
@@ -71,7 +75,7 @@ async def run_clients(world: World, client: Task, *disturbances: Task) -> None:
 
 
 def begin_fault(world: World, kind: str, stewards: list[Process]) -> None:
-    """Record a fault, and inject it if it is one of a steward. The caller injects the other kinds."""
+    """Count and trace a fault, and inject it if it kills or pauses a steward. The caller injects all other kinds."""
     world.counts[f"fault: {kind}"] += 1
     world.trace("faults", "{}", kind)
     if kind == "kill":
@@ -109,10 +113,11 @@ async def _maintain(world: ClockedWorld, state: ClockedState, process: Process) 
 
 
 class _StewardClient(MetadataClient):
-    """While there are faults, a steward acts late on what it has read, and is sometimes wrong about the time."""
+    """A steward's metadata client that, while faults are injected, delays some listings and sometimes reports a wrong
+    time."""
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A:
-        """As for other clients."""
+        """Run a query. While faults are injected, sometimes return the result late or with a wrong time."""
         found: Any = await super().read(query, deadline=deadline, trace_id=trace_id)
         if isinstance(found, VersionsFound) and self._world.disturbed(0.2):
             await trio.sleep(_DAY_S * self._world.random.random())
@@ -122,7 +127,11 @@ class _StewardClient(MetadataClient):
 
 
 async def _inject(world: ClockedWorld, state: ClockedState, stewards: list[Process]) -> None:
-    """Each seed has some of the kinds: a date from a wrong clock keeps an object from expiring for the whole run."""
+    """Inject faults until cancelled.
+
+    Each seed uses only some kinds of faults, because a date from a wrong clock keeps an object from expiring for the
+    entire run.
+    """
     random = world.random
     kinds = random.sample(("kill", "pause", "restart", "wrong clock"), random.randint(2, 4))
     while True:

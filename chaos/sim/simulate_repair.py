@@ -1,10 +1,10 @@
-"""Simulates the repair of lost disks by three stewards, and checks its order, its division and its reports.
+"""Simulates the repair of lost disks by three stewards, and checks its order, its division of work and its reports.
 
-Each seed tells the same story, with replicas for an even seed and with stripes for an odd one:
+Each seed runs the same scenario, with replication for an even seed and with erasure coding for an odd seed:
 
-1. A disk is replaced, and the stewards restore its files.
-2. An additional disk is lost. During that repair a steward is killed, and then a third disk is lost.
-3. A file vanishes from a disk whose daemon does not say which files it has, until later.
+1. A disk is replaced, and the stewards recreate its files.
+2. Another disk is lost. During that repair, a steward is killed, and then a third disk is lost.
+3. A file vanishes from a disk whose daemon, for a while, does not report which files it has.
 """
 
 from collections import Counter
@@ -49,20 +49,22 @@ from metaraft.protocol.slices import slice_of_chunk
 DISKS = 18
 STEWARDS = 3
 FILES = 2400
-"""Replicas or fragments on all disks together."""
+"""The total number of replicas or fragments on all disks."""
 
 CHUNKS_PER_S = 2
-"""The ceiling. A repair then takes several horizons."""
+"""The cluster's limit on the repair rate. It is so low that a repair lasts several times `horizon_s`."""
 
 AHEAD_MAX = 8
-"""Other files that a steward may make before one of its urgent files. The stewards share the ceiling evenly, so the
-order holds only within each of them."""
+"""The number of non-urgent files that a steward may repair before one of its urgent files.
+
+The stewards share the rate limit evenly, so the repair order holds only within each steward.
+"""
 
 PATIENCE_S = 600.0
 
 
 def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the disk repair simulation. A violation is returned in the outcome, not raised."""
     world = World(seed, transcript or Transcript(), VirtualClock(), stripes_of(Coded(4, 2)) if seed % 2 else None)
     with patch.object(model, "CODED_BYTES_MIN", 0), patch.multiple(scanner, PAGE_MAX=60, SAMPLED_MAX=0):
         run_seed(world, lambda nursery: _Story(world).play(nursery))
@@ -70,7 +72,7 @@ def simulate(seed: int, *, transcript: Transcript | None = None) -> Outcome:
 
 
 class _WatchedClient(MetadataClient):
-    """Passes each command to `watch` after its commit."""
+    """A metadata client that passes each command to `watch` after the command is committed."""
 
     def __init__(self, world: World, process: Process, state: State, watch: Callable[[Command[Any]], None]) -> None:
         super().__init__(world, process, state)
@@ -90,20 +92,21 @@ class _Story:
         world.config = replace(world.config, timings=TIMINGS, limits=limits)
         self._operator = MetadataClient(world, Process(world, "operator"), self._site.state)
         self._stewards = [Process(world, f"steward{number}") for number in range(STEWARDS)]
-        self._made = Counter[str]()  # files by steward, since the last loss
-        self._wanted: set[bytes] = set()  # files that the present search has yet to make
-        self._urgent: set[bytes] = set()  # files of the chunks that lack two
-        self._first_urgent: set[bytes] = set()  # the same, at the time of the loss
-        self._ahead = Counter[str]()  # other files by steward, while there are urgent ones
-        self._ended: set[tuple[int, int | None]] = set()  # by scan and slice
+        self._made = Counter[str]()  # files that each steward has repaired since the last disk loss
+        self._wanted: set[bytes] = set()  # files that the current repair has yet to recreate
+        self._urgent: set[bytes] = set()  # missing files of the chunks that lack at least two files
+        self._first_urgent: set[bytes] = set()  # the urgent files at the time of the disk loss
+        self._ahead = Counter[str]()  # non-urgent files that each steward repaired while urgent files were waiting
+        self._ended: set[tuple[int, int | None]] = set()  # (scan, slice) pairs that have finished
         self._progress = RepairProgress(b"", "counting", 0, 0)
 
     async def play(self, nursery: trio.Nursery) -> None:
         await self._fill()
         for process in self._stewards:
             nursery.start_soon(process.run, self._maintain)
-        await trio.sleep(20)  # until the slices are divided
-        first, second, third, fourth = [*self._site.daemons.values()][:4]  # the first three are in different zones
+        await trio.sleep(20)  # lets the stewards divide the work
+        # The first three daemons are in different zones.
+        first, second, third, fourth = [*self._site.daemons.values()][:4]
         await self._replace_disk(first)
         await self._lose_two_disks(second, third)
         await self._lose_file(fourth)
@@ -116,18 +119,36 @@ class _Story:
         self._wanted, began = {*files}, trio.current_time()
         await self._until(lambda: bool(self._made))
         short = self._space().under_replicated
-        self._require("copy first", "the chunks were counted first", holds=short is not None and short.chunks is None)
+        self._require(
+            "copy first",
+            "the stewards scanned all chunks before they made the first copy",
+            holds=short is not None and short.chunks is None,
+        )
         await self._until(lambda: not self._wanted)
         took_s, shares = trio.current_time() - began, [self._made[one.name] / len(files) for one in self._stewards]
         self._require(
-            "ceiling", f"{len(files)} files took {took_s:.0f} s", holds=len(files) <= CHUNKS_PER_S * took_s + 3
+            "ceiling",
+            f"the repair exceeded its rate limit: {len(files)} files took only {took_s:.0f} s",
+            holds=len(files) <= CHUNKS_PER_S * took_s + 3,
         )
         # Each steward has a third of the slices, but the chunks fall into the slices by chance.
         spread = 4 * (2 / 9 / len(files)) ** 0.5
-        self._require("division", f"the stewards made {shares}", holds=all(abs(one - 1 / 3) < spread for one in shares))
-        self._require("all disks", "the replacement took the files", holds=len(daemon.disk.replicas) < len(files) / 4)
+        self._require(
+            "division",
+            f"the stewards did not share the repair evenly; their shares are {shares}",
+            holds=all(abs(one - 1 / 3) < spread for one in shares),
+        )
+        self._require(
+            "all disks",
+            "too many files were repaired onto the replacement disk, instead of being spread over all disks",
+            holds=len(daemon.disk.replicas) < len(files) / 4,
+        )
         await self._until(lambda: self._progress.step == "done")
-        self._require("placement", "the replacement lacks files", holds=len(daemon.disk.replicas) == len(files))
+        self._require(
+            "placement",
+            "the replacement disk lacks some of its files after the repair has finished",
+            holds=len(daemon.disk.replicas) == len(files),
+        )
 
     async def _lose_two_disks(self, first: Daemon, second: Daemon) -> None:
         await self._remove(first)
@@ -143,11 +164,18 @@ class _Story:
         files = len(self._urgent) + AHEAD_MAX * STEWARDS
         await self._until(lambda: self._made.total() >= files and not self._urgent)
         now = self._progress.scan
-        self._require("progress", "the search began anew", holds=bool(scan and now and scan.number == now.number))
+        self._require(
+            "progress",
+            "the search for lost files restarted from the beginning",
+            holds=bool(scan and now and scan.number == now.number),
+        )
         await self._until(lambda: self._progress.step == "done")
 
     async def _lose_file(self, daemon: Daemon) -> None:
-        """The check of each report "done" finds it if a count overlooks the loss."""
+        """Make a file vanish from a disk whose daemon does not respond, and wait for its repair.
+
+        If a replica scan overlooks the loss, the check of the "done" report in `_watch` detects that.
+        """
         with patch.object(daemon, "have", side_effect=Unavailable("DeadlineExceeded", "the disk is busy")):
             held = (file for chunk in self._chunks() for file in chunk.files if daemon.disk.disk_id in file.holders)
             del daemon.disk.replicas[next(held).chunk_id]
@@ -158,7 +186,11 @@ class _Story:
         match command:
             case AddHolders(chunks=chunks):
                 seen = min(ack.seen for one in chunks for ack in one.acks)
-                self._require("horizon", "a copy was committed too late", holds=seen >= self._space().horizon)
+                self._require(
+                    "horizon",
+                    "a repair copy was committed after the garbage collection horizon had passed it",
+                    holds=seen >= self._space().horizon,
+                )
                 self._made[steward] += sum(len(one.acks) for one in chunks)
                 self._wanted.difference_update(one.chunk_id for one in chunks)
                 if self._urgent:
@@ -170,24 +202,36 @@ class _Story:
             case ReportRepair(progress=progress):
                 self._progress = progress
                 if progress.step == "done":
-                    self._require("status", "the repair is done, and a chunk lacks files", holds=not self._lacking(1))
+                    self._require(
+                        "status",
+                        "the repair is reported as done, but a chunk still lacks files",
+                        holds=not self._lacking(1),
+                    )
 
     def _check_order(self, steward: str, made: set[bytes]) -> None:
         is_in_order = made.isdisjoint(self._urgent) or self._ahead[steward] <= AHEAD_MAX
-        self._require("order", "other chunks went before those that lack two files", holds=is_in_order)
+        self._require(
+            "order", "less urgent chunks were repaired before the chunks that lack two files", holds=is_in_order
+        )
         self._ahead[steward] += len(made - self._first_urgent)
         self._urgent = self._lacking(2)
 
     def _check_cursor(self, scan: int, number: int | None, *, has_ended: bool) -> None:
         if not has_ended:
-            self._require("progress", f"slice {number} began anew", holds=(scan, number) not in self._ended)
+            self._require(
+                "progress",
+                f"the scan of slice {number} restarted after it had finished",
+                holds=(scan, number) not in self._ended,
+            )
         elif self._progress.scan is not None and scan == self._progress.scan.number:
             self._ended.add((scan, number))
             is_done = all(slice_of_chunk(name) != number for name in self._wanted)
-            self._require("cursor", f"slice {number} has ended before its work", holds=is_done)
+            self._require(
+                "cursor", f"slice {number} was reported as finished before all its files were repaired", holds=is_done
+            )
 
     def _lacking(self, files_min: int) -> set[bytes]:
-        """The ids of what is missing in the chunks that lack at least this number of files."""
+        """Return the ids of the missing replicas or fragments of all chunks that lack at least `files_min` files."""
         stored = {daemon.disk.disk_id: daemon.disk.replicas for daemon in self._site.daemons.values()}
         found = set[bytes]()
         for chunk in self._chunks():
@@ -225,7 +269,7 @@ class _Story:
 
             for ids in batched(POOL[: FILES // scheme.disks], 50, strict=False):
                 await uploader.upload(ids, scheme, partial(build, ids))
-            await trio.sleep(1)  # for the late acknowledgements
+            await trio.sleep(1)  # lets the late acknowledgements arrive
 
     async def _maintain(self, process: Process) -> None:
         meta = _WatchedClient(self._world, process, self._site.state, partial(self._watch, process.name))
@@ -245,7 +289,11 @@ class _Story:
     async def _until(self, holds: Callable[[], bool]) -> None:
         deadline = trio.current_time() + PATIENCE_S
         while not holds():
-            self._require("convergence", f"the step is {self._progress.step}", holds=trio.current_time() < deadline)
+            self._require(
+                "convergence",
+                f"timed out waiting for the repair, which is in step {self._progress.step}",
+                holds=trio.current_time() < deadline,
+            )
             await trio.sleep(0.5)
 
     def _require(self, invariant: str, otherwise: str, *, holds: bool) -> None:

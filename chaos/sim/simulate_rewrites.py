@@ -1,7 +1,9 @@
-"""Simulates rewrites for one seed: two stewards encrypt, recode and move versions that clients overwrite, copy and
-delete, while garbage is collected, stewards die or pause, and old commands arrive again.
+"""Runs one seed of the rewrite simulator.
 
-`simulate_bucket_snapshots` adds transactions, snapshots, the history, restores and clones.
+Two stewards encrypt, re-encode and move versions that clients overwrite, copy and delete. Meanwhile, garbage is
+collected, stewards crash or pause, and old commands arrive again.
+
+`simulate_bucket_snapshots` adds transactions, snapshots, bucket history, restores and clones.
 """
 
 from collections.abc import AsyncIterator
@@ -44,31 +46,33 @@ from metaraft.protocol.calls import MetaCalls
 from metaraft.protocol.slices import Share
 
 OPERATIONS = 300
-"""Operations of clients in one seed (some three simulated minutes)."""
+"""The number of client operations in one seed. They take about three simulated minutes."""
 
 DISKS = 9
 
 SETTLE_S = 1500
-"""How long it may take until all is rewritten and collected (far more than any backoff)."""
+"""The time within which everything must be rewritten and collected after the faults stop. It is far longer than any
+backoff."""
 
 _LATE_S = 10
-"""After this time the leader is back, and all late commands have arrived."""
+"""How long to wait after the faults stop until the leader is back and all delayed commands have arrived."""
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the rewrite simulator. A violation is returned in the outcome, not raised."""
     return _simulate(partial(_play, CheckedState, Workload), seed, operations, transcript)
 
 
 def simulate_bucket_snapshots(
     seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None
 ) -> Outcome:
-    """The same with buckets that have snapshots and a history."""
+    """Run one seed of the rewrite simulator with buckets that also have snapshots and a history."""
     return _simulate(partial(_play, SnapshotState, SnapshotWorkload), seed, operations, transcript)
 
 
 def _simulate(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
-    with patch.object(version, "staged_references_max", lambda _scheme: 1):  # so that parts need several commands
+    # So that rewriting a part takes several commands.
+    with patch.object(version, "staged_references_max", lambda _scheme: 1):
         return simulate_with(play, seed, operations, transcript)
 
 
@@ -93,7 +97,8 @@ async def _play(state: type[CheckedState], clients_of: type[Workload], world: Wo
 
 
 class _Cluster:
-    """Nine disks in three zones, the metadata, and two stewards. No fault destroys files: repair only moves them."""
+    """A simulated cluster with nine disks in three zones, the metadata, and two stewards. No fault destroys files, so
+    repair only moves them."""
 
     def __init__(self, world: World, state: type[CheckedState]) -> None:
         self._world = world
@@ -108,7 +113,7 @@ class _Cluster:
 
     @asynccontextmanager
     async def connected(self, process: Process) -> AsyncIterator[tuple[MetadataClient, Nodes, SimulatedContent]]:
-        """The connections and the writer of one process."""
+        """Connect a process to the cluster, and yield its metadata client, daemon clients and content writer."""
         world, config = self._world, self._world.config
         meta = ReplayingClient(world, process, self.state)
         nodes = SimulatedClient.to_all(world, process, self.daemons, meta)
@@ -121,7 +126,7 @@ class _Cluster:
             nursery.cancel_scope.cancel()
 
     async def maintain(self, process: Process) -> None:
-        """One steward."""
+        """Run one steward with its workers until cancelled."""
         async with self.connected(process) as (meta, nodes, content):
             horizon = Horizon(int(1000 * TIMINGS.horizon_s))
 

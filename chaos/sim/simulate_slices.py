@@ -1,5 +1,8 @@
-"""Simulates the division of work for one seed: four stewards die, pause and return, one of them runs an earlier
-release, and the cluster is raised to level 4 while they work."""
+"""Runs one seed of the slice simulator, which checks how stewards divide their work.
+
+Four stewards crash, pause and return. One of them runs an earlier release, and the cluster is raised to feature level 4
+while they work.
+"""
 
 from functools import partial
 
@@ -26,18 +29,19 @@ from metaraft.protocol.slices import SLICES_LEVEL
 from metaraft.protocol.targets import Target
 
 OPERATIONS = 100
-"""Steps of the workers that one seed has under faults (some four simulated minutes)."""
+"""The number of worker steps that one seed runs under faults. They take about four simulated minutes."""
 
 KEYS = 16
 
 SETTLE_S = 60
-"""How long it may take until the shares are fair (a pause, a lease, and several hand-overs)."""
+"""The time within which the stewards' shares must become fair. It covers a pause, a lease timeout and several
+handovers."""
 
 _STEWARDS = (EARLIER, FAILING, "steward1", "steward2")
 
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the slice simulator. A violation is returned in the outcome, not raised."""
     return simulate_with(_play, seed, operations, transcript, len(_STEWARDS))
 
 
@@ -79,13 +83,21 @@ async def _link(meta: MetaCalls) -> Link:
 async def _check_settled(world: World, state: CheckedState, meta: MetaCalls) -> None:
     shares = (await meta.read(ListShares())).shares or {}
     if sorted(share.slices.bit_count() for share in shares.values()) != [21, 21, 22] or state.lease_holder == EARLIER:
-        world.fail("convergence", f"{state.lease_holder} holds the lease, and the shares are {shares}")
+        world.fail(
+            "convergence",
+            f"the slices are not divided fairly, or the earlier release holds the lease: holder {state.lease_holder}, "
+            f"shares {shares}",
+        )
     state.sent, began = [], trio.current_time()
     for _ in range(SETTLE_S):
         await trio.sleep(1)
         if (error := (await _link(meta)).error) != f"no route (on {FAILING})":
-            world.fail("obstacles", f"the error of the link is {error!r}")
+            world.fail("obstacles", f"the replication link reports {error!r} instead of the failing steward's error")
     if len(set(state.sent)) < KEYS:
-        world.fail("convergence", f"only the keys {sorted(set(state.sent))} are sent")
+        world.fail("convergence", f"only the keys {sorted(set(state.sent))} were replicated")
     if len(state.sent) > KEYS_PER_S * (trio.current_time() - began) + KEYS:
-        world.fail("rate", f"{len(state.sent)} keys were sent in {trio.current_time() - began:.0f} s")
+        world.fail(
+            "rate",
+            f"replication exceeded its rate limit: {len(state.sent)} keys were sent in "
+            f"{trio.current_time() - began:.0f} s",
+        )

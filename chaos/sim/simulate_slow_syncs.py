@@ -1,4 +1,4 @@
-"""Simulates members whose syncs take longer than an election timeout."""
+"""Simulates members whose disk syncs take longer than an election timeout."""
 
 from structlog.testing import capture_logs
 
@@ -10,14 +10,15 @@ from chaos.sim.simulate import Outcome
 from metaraft.raft.core import HUNG_S
 
 SYNCS = 8
-"""The length of the slow phase, in syncs."""
+"""The length of the phase with slow disks, as a multiple of the sync time."""
 
 ELECTION_SYNCS_MAX = 30
-"""Time limit for an election, in syncs. It allows for several split votes."""
+"""The time limit for an election, as a multiple of the sync time. It allows for several split votes."""
 
 
 def simulate_slow_syncs(seed: int) -> Outcome:
-    """A slow disk causes no election, slow members can elect a leader, and a leader whose disk hangs is replaced."""
+    """Run one seed, and check that a slow disk causes no election, that slow members can elect a leader, and that a
+    leader whose disk hangs is replaced."""
     world = World(seed, Transcript())
     cluster, broken = Cluster(world, world.random.choice((3, 5)), scripted=True), ""
     try:
@@ -36,12 +37,12 @@ def simulate_slow_syncs(seed: int) -> Outcome:
 def _leader(cluster: Cluster) -> int:
     cluster.wait(LEADER_S, lambda: cluster.leader() is not None)
     if (leader := cluster.leader()) is None:
-        raise Violation("liveness", "members with quick disks have no leader")
+        raise Violation("liveness", "the members have no leader although their disks are fast")
     return leader
 
 
 def _block(cluster: Cluster) -> None:
-    """A sync blocks the leader's event loop, and only the thread of the watch runs."""
+    """Check that the leader stays in place while a sync blocks its event loop and only its watchdog thread runs."""
     leader, tick_s = _leader(cluster), cluster.timings.heartbeat_s
     [process] = [one for one in cluster.running() if one.slot == leader]
     process.member.paused = True
@@ -50,7 +51,7 @@ def _block(cluster: Cluster) -> None:
         cluster.world.run(tick_s)
     process.member.resume()
     if cluster.wait(1.0, lambda: cluster.leader() != leader):
-        raise Violation("liveness", "a sync on the event loop has deposed the leader")
+        raise Violation("liveness", "the leader was deposed while a sync blocked its event loop")
 
 
 def _slow_down(cluster: Cluster, sync_s: float) -> None:
@@ -58,19 +59,19 @@ def _slow_down(cluster: Cluster, sync_s: float) -> None:
     for slot in cluster.world.random.choice(([leader], sorted(set(cluster.slots) - {leader}), cluster.slots)):
         cluster.members[slot].sync_s = sync_s
     if cluster.wait(SYNCS * sync_s, lambda: cluster.leader() != leader):
-        raise Violation("liveness", f"syncs of {sync_s} s have deposed the leader")
+        raise Violation("liveness", f"the leader was deposed because of disk syncs that take {sync_s} s")
     if len(cluster.checker.committed) <= committed + 1:
-        raise Violation("liveness", f"syncs of {sync_s} s have stopped the commits")
+        raise Violation("liveness", f"nothing is committed while disk syncs take {sync_s} s")
     cluster.members[leader].paused = True
     if not cluster.wait(ELECTION_SYNCS_MAX * sync_s, lambda: _has_other_leader(cluster, leader)):
-        raise Violation("liveness", f"members with syncs of {sync_s} s elect no leader")
+        raise Violation("liveness", f"the members cannot elect a leader while disk syncs take {sync_s} s")
 
 
 def _hang(cluster: Cluster) -> None:
     leader = _leader(cluster)
     cluster.members[leader].sync_s = 4 * HUNG_S
     if not cluster.wait(HUNG_S + LEADER_S, lambda: _has_other_leader(cluster, leader)):
-        raise Violation("liveness", "a leader whose disk hangs stays in office")
+        raise Violation("liveness", "a leader whose disk hangs was not replaced")
     cluster.members[leader].crash()
 
 

@@ -1,8 +1,8 @@
-"""Simulates a cluster whose members change, with the faults and the invariants of `chaos.sim.simulate`.
+"""Simulates a cluster whose membership changes, with the faults and the invariants of `chaos.sim.simulate`.
 
-All machines run from the start, and those that were removed keep running. The operator is careless: it requests any
-change from any member that believes that it leads, and often the network splits just then. Safety must come from the
-members alone.
+All machines run from the start, and removed members keep running. The operator is careless: it requests any change from
+any member that believes that it is the leader, and the network often splits at that moment. The members alone must
+guarantee safety.
 """
 
 from itertools import product
@@ -17,22 +17,23 @@ from cluster.errors import TrilithError
 from metaraft.raft.membership import AddLearner, Change, Membership, PromoteLearner, RemoveSlot
 
 MACHINES = 8
-"""A slot is used only once, so a seed can add this many members, less the first ones."""
+"""The number of machines. Each slot is used only once, so this limits the initial members plus all members that a seed
+adds."""
 
 FOUNDERS = (1, 1, 3, 3, 5)
-"""Numbers of first members, as often as they are drawn."""
+"""The initial cluster sizes from which a seed picks. A repeated size is picked more often."""
 
 SPLITS, SPLIT_S = 0.2, 1.5
-"""The chance that the network splits at a request, and the mean duration."""
+"""The probability that the network splits when a membership change is requested, and the mean duration of the split."""
 
 
 def simulate(seed: int, *, seconds: float = FAULTS_S, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
+    """Run one seed of the membership change simulator. A violation is returned in the outcome, not raised."""
     return run_with_faults(ChangingCluster(World(seed, transcript or Transcript())), seconds)
 
 
 class _Ignored:
-    """The operator does not read the responses."""
+    """A reply handler that discards the response, because the simulated operator does not read it."""
 
     def ok(self, _body: bytes) -> None:
         pass
@@ -42,7 +43,7 @@ class _Ignored:
 
 
 class ChangingCluster(Cluster):
-    """A cluster with its operator, who stops when the faults end."""
+    """A simulated cluster whose operator keeps adding and removing members until the faults stop."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world, MACHINES, founders=world.random.choice(FOUNDERS))
@@ -52,7 +53,7 @@ class ChangingCluster(Cluster):
         world.at(self._pause_s, self._operate)
 
     def heal(self) -> None:
-        """End all faults and all requests."""
+        """Undo all faults, and stop requesting membership changes."""
         self._is_healed = True
         super().heal()
 
@@ -70,7 +71,7 @@ class ChangingCluster(Cluster):
         if change == RemoveSlot(leader.slot):
             leader.logic.changes.move(world.random.choice(sorted(membership.assignments)), _Ignored(), world.now)
         else:
-            world.trace("--", "{} is asked for {}", leader.member.name, change)
+            world.trace("--", "{} receives the membership change request {}", leader.member.name, change)
             leader.logic.changes.change(change, _Ignored(), world.now)
         leader.wake()
         if not self._is_split and world.chance(SPLITS):
@@ -79,7 +80,8 @@ class ChangingCluster(Cluster):
             world.at(world.random.choice((0.0, 0.002, 0.1)), self._split, aside)
 
     def _choose(self, membership: Membership) -> Change:
-        """A change towards the wanted number of voters, which is drawn again when it is reached."""
+        """Return a membership change towards the target number of voters. When that number is reached, pick a new
+        target."""
         draw, slots = self.world.random, membership.assignments
         free = [slot for slot in self.slots if slot not in slots and slot not in membership.removed]
         joining = sorted(slots.keys() - membership.counted)
@@ -97,7 +99,7 @@ class ChangingCluster(Cluster):
     def _split(self, aside: set[int]) -> None:
         if self._is_healed:
             return
-        self.world.trace("--", "{} are cut off from the other members", sorted(aside))
+        self.world.trace("--", "members {} are cut off from the other members", sorted(aside))
         links = [link for link in product(self.slots, self.slots) if (link[0] in aside) != (link[1] in aside)]
         for sender, to in links:
             self.network.close(sender, to, at_once=False)

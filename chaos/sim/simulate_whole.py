@@ -1,4 +1,4 @@
-"""Runs seeds of the whole product (`chaos.sim.whole`), which needs processes of its own."""
+"""Runs seeds of the whole-product simulator (`chaos.sim.whole`), which must run in separate processes."""
 
 import os
 import shlex
@@ -15,7 +15,7 @@ import msgspec
 from chaos.sim.campaign import Tally
 
 FAULTS_S = 15.0
-"""For how many virtual seconds faults begin, by default."""
+"""The default number of virtual seconds during which new faults are injected."""
 
 LAYOUTS = ONE_FOLDER, FOUR_DRIVES, THREE_HOSTS = "one-folder", "four-drives", "three-hosts"
 
@@ -39,15 +39,17 @@ FEATURES: dict[str, tuple[str, ...]] = {
 }
 DISASTERS: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("backup", "recovery"), LAYOUTS),
-    **dict.fromkeys(("mending", "salvage"), (ONE_FOLDER,)),
+    **dict.fromkeys(("repair", "salvage"), (ONE_FOLDER,)),
 }
-"""Each choice, and the layouts that can have it."""
+"""The disasters that a seed can end with, each with the layouts that support it."""
 
 GROWTH = "growth"
-"""A fault: the server starts on fewer drives, and gets the others while additional faults go on."""
+"""The name of the fault in which the server starts with fewer drives, and gets the remaining drives while other faults
+continue."""
 
 REST = "rest"
-"""A fault after all others: the clients have left, the stewards rest on long leases, and then a host returns empty."""
+"""The name of a fault that runs after all others: the clients have left, the idle stewards hold long leases, and then a
+host returns with empty drives."""
 
 _NEED_FOUR_DRIVES = frozenset(
     {
@@ -61,7 +63,7 @@ CHOICES |= {GROWTH: (FOUR_DRIVES,), REST: (THREE_HOSTS,)}
 
 
 class Plan(NamedTuple):
-    """What a seed consists of."""
+    """The plan of one seed: its cluster layout, faults, features and disasters."""
 
     layout: str
     faults: list[str]
@@ -73,9 +75,11 @@ class Plan(NamedTuple):
 
 
 class Request(msgspec.Struct, frozen=True):
-    """A seed to run. `trace` prints its transcript on standard error, and `coverage` records the lines that run.
+    """A request to run one seed. `trace` prints its transcript on standard error, and `coverage` records the executed
+    lines.
 
-    A `scenario` takes the place of the seed's plan. It has the name of a function, as MODULE:NAME, and its arguments.
+    A `scenario` replaces the seed's plan. It consists of the name of a function, as MODULE:NAME, followed by the
+    function's arguments.
     """
 
     seed: int
@@ -87,13 +91,16 @@ class Request(msgspec.Struct, frozen=True):
     scenario: tuple[str, ...] = ()
 
     def plan(self) -> Plan:
-        """The seed chooses a layout that fits the `choices`. It also chooses all else, unless the `choices` name more
-        than a layout and growth. Raises ValueError."""
+        """Return the plan of this seed. The seed picks a layout that fits the `choices`.
+
+        The seed also picks the faults, features and disasters, unless the `choices` name more than a layout and growth.
+        Raises ValueError if the `choices` cannot be combined.
+        """
         rng = Random(f"{self.seed} plan")
         layouts = [one for one in LAYOUTS if all(one in CHOICES[name] for name in self.choices)]
         is_too_small = GROWTH in self.choices and not _NEED_FOUR_DRIVES.isdisjoint(self.choices)
         if not layouts or len(DISASTERS.keys() & self.choices) > 1 or is_too_small:
-            raise ValueError(f"no seed can have {' and '.join(self.choices)}")
+            raise ValueError(f"no seed can have {' and '.join(self.choices)} together; remove one of these choices")
         layout = layouts[self.seed % len(layouts)]
 
         def some(table: dict[str, tuple[str, ...]], *numbers: int) -> list[str]:
@@ -111,7 +118,7 @@ class Request(msgspec.Struct, frozen=True):
 
     @property
     def command(self) -> str:
-        """The command that repeats the seed."""
+        """The shell command that repeats this seed with a full trace."""
         words = ["trilith", "chaos", "whole", "--seed", str(self.seed)]
         words += ["--seconds", str(self.seconds)] * (self.seconds != FAULTS_S)
         words += [f"--with={name}" for name in self.choices]
@@ -119,7 +126,11 @@ class Request(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """`broken` is the violation, if any, and `last` has the lines before it. Equal runs have equal digests."""
+    """The result of one seed of the whole-product simulator.
+
+    `broken` is the violation, if any, and `last` has the transcript lines before it. Identical runs have the same
+    `digest`.
+    """
 
     seed: int
     broken: str = ""
@@ -131,10 +142,11 @@ class Result(msgspec.Struct, frozen=True):
     lines: dict[str, list[int]] = {}
 
     def describe(self, request: Request) -> str:
-        """One line; or the last events, the violation, and the command that repeats them."""
+        """Format the result as one summary line. After a violation, add the last events, the violation, and the command
+        that repeats the seed."""
         head = f"seed {self.seed}, digest {self.digest or 'unknown'}: {request.plan()}"
         end = f"seed {self.seed} violated {self.broken}\nTo repeat it: {request.command}"
-        last = ["Its last events:", *self.last] if self.last else []
+        last = ["Last events before the violation:", *self.last] if self.last else []
         return "\n".join([head, *last, end]) if self.broken else head
 
     def tally(self) -> Tally:
@@ -143,12 +155,12 @@ class Result(msgspec.Struct, frozen=True):
         return Tally(self.seed, self.seed, 1, self.virtual_s / 3600, self.cpu_s, self.counts, broken, digests)
 
     def print(self) -> None:
-        """Print on the real standard output."""
+        """Print the result as JSON on the real standard output, not the simulated one."""
         print(msgspec.json.encode(self).decode(), file=sys.__stdout__, flush=True)
 
 
 def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Request, Result]]:
-    """Run seeds in `jobs` processes. Yields each request with its result, as soon as its seed has ended."""
+    """Run seeds in `jobs` processes, and yield each request with its result as soon as its seed has finished."""
     command = [sys.executable, "-P", "-m", "chaos.sim.whole"]
     environment = {**os.environ, "PYTHONHASHSEED": "0", "TZ": "UTC"}
     waiting = iter(requests)
@@ -162,7 +174,7 @@ def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Reque
 
     with ExitStack() as stack:
         for _ in range(jobs):
-            # This program.
+            # The command runs our own `chaos.sim.whole` package.
             process = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE)  # noqa: S603
             stack.enter_context(process)
             assert process.stdin is not None
@@ -172,6 +184,6 @@ def simulate(requests: Iterable[Request], jobs: int = 1) -> Iterator[tuple[Reque
             results = select([*running], [], [])[0][0]
             given, request = running.pop(results)
             if not (line := results.readline()):
-                raise RuntimeError("the simulator has ended without a result")
+                raise RuntimeError("the simulator process exited without a result")
             yield request, msgspec.json.decode(line, type=Result)
             begin(given, results)

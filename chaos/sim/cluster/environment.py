@@ -19,7 +19,7 @@ from metaraft.snapshot.log_retention import Allowance
 SIZES = (1, 3, 3, 5)
 """The cluster sizes from which a seed picks. A repeated size is picked more often."""
 
-COLLIDING, COLLIDING_DELAY_S = 0.25, 0.1
+COLLIDING_SHARE, COLLIDING_DELAY_S = 0.25, 0.1
 """The share of seeds in which elections collide, and the latency between members in those seeds.
 
 The latency is as long as a heartbeat interval, and election timeouts are nearly equal, so leaders change often and
@@ -70,7 +70,7 @@ class Environment:
         draw = world.random
         self.world = world
         kind = 1.0 if scripted else draw.random()
-        self.colliding = kind < COLLIDING
+        self.colliding = kind < COLLIDING_SHARE
         self.scripted = 1 - kind < SCRIPTED and size in (None, SCRIPTED_SIZE)
         drawn = SCRIPTED_SIZE if self.scripted else draw.choice(COLLIDING_SIZES if self.colliding else SIZES)
         self.slots = tuple(range(1, (size or drawn) + 1))

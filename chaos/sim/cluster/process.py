@@ -245,7 +245,7 @@ class Process(MemberProcess):
         self._trace_change(before, ready.status)
         self.cluster.checker.stepped(self.slot, self.pid, ready.status, self.journal)
         if self._lingering and self.logic.hurry_to > self.database.applied:
-            self._execute(self._slices)
+            self._execute_entries(self._slices)
         self.member.crash_point()
         for slot, message in ready.appends:
             self._send(slot, message)
@@ -325,9 +325,9 @@ class Process(MemberProcess):
             return
         self._applying = self._lingering = True
         hurried = self.logic.hurry_to > self.database.applied
-        self.later(0.0 if hurried else LINGER_S, self._execute, self._slices)
+        self.later(0.0 if hurried else LINGER_S, self._execute_entries, self._slices)
 
-    def _execute(self, number: int) -> None:
+    def _execute_entries(self, number: int) -> None:
         if number != self._slices:
             return
         self._slices += 1

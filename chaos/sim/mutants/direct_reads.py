@@ -31,7 +31,7 @@ def _note_when_executed(original: Any, self: Process, number: int) -> None:
     UnappliedKeys,
     "note_proposed",
     "an earlier version of Trilith",
-    (Process, "_execute", _note_when_executed),
+    (Process, "_execute_entries", _note_when_executed),
 )
 def _(*_: Any) -> None:
     """the leader's notice lists a key only once the leader executes its write, which a follower may have applied

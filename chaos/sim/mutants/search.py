@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from chaos.sim.mutants import (  # noqa: F401 - they register their mutants
+from chaos.sim.mutants import (  # noqa: F401 - imported so that they register their mutants
     bucket_snapshots,
     budget,
     chunks,

@@ -1,7 +1,7 @@
-"""The real journal with a twin: a model of what the disk must still have after a crash.
+"""Pairs the real journal with a model of what its disk must still contain after a crash.
 
-After a crash the journal must have what was synced, and perhaps the first part of what was added since, because records
-are written in order: nothing less, and nothing else.
+After a crash, the journal must contain everything that was synced, and may contain a prefix of what was added since,
+because records are written in order. It must contain nothing else.
 """
 
 from pathlib import Path
@@ -13,10 +13,10 @@ from metaraft.raft.log import Entry
 
 
 class Watch(Protocol):
-    """Gets each entry that a journal adds."""
+    """An observer that is notified of each entry that a journal adds."""
 
     def added(self, entry: Entry, prev_term: int | None) -> None:
-        """A member added an entry."""
+        """Handle an entry that a member has added to its log."""
 
 
 class _Change(NamedTuple):
@@ -26,7 +26,8 @@ class _Change(NamedTuple):
 
 
 class Twin:
-    """What one member's journal must keep: the terms of the entries from `first` on, the current term and the vote."""
+    """A model of what one member's journal must keep across a crash: the terms of the entries from index `first` on,
+    the current term and the vote."""
 
     def __init__(self) -> None:
         self.first = 1
@@ -37,19 +38,19 @@ class Twin:
 
     @property
     def last_index(self) -> int:
-        """The last durable index."""
+        """The index of the last durable log entry."""
         return self.first + len(self.terms) - 1
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry is durable here, or was before the log was cut."""
+        """Return whether the entry is durable in this journal, or was durable before the log was compacted."""
         return index < self.first or (index <= self.last_index and self.terms[index - self.first] == term)
 
     def change(self, kind: str, number: int, other: int | None = None) -> None:
-        """Record a change that is not durable yet."""
+        """Record a change to the journal that is not durable yet."""
         self.pending.append(_Change(kind, number, other))
 
     def synced(self) -> None:
-        """All changes are durable."""
+        """Mark all pending changes as durable."""
         for change in self.pending:
             self._make(change)
         self.pending = []
@@ -66,15 +67,19 @@ class Twin:
             self.term, self.voted_for = number, other
 
     def cut(self, first: int) -> None:
-        """Entries before `first` were dropped."""
+        """Record that the entries before index `first` were dropped from the log."""
         del self.terms[: max(0, first - self.first)]
         self.first = max(self.first, first)
 
     def difference(self, journal: Journal) -> str | None:
-        """How a journal that was just opened differs from what it may be, or None. If it does not, this twin is made
-        equal to it."""
+        """Describe how a journal that was just opened differs from every state that it may legally have.
+
+        If it matches one of these states, update the model to that state and return None.
+        """
         kept = [journal.term_at(index) or 0 for index in range(journal.first_index, journal.last_index + 1)]
-        promised = f"{self.first} to {self.last_index} of terms up to {self.terms[-1]}, term {self.term}"
+        promised = (
+            f"entries {self.first} to {self.last_index} with terms up to {self.terms[-1]}, and current term {self.term}"
+        )
         for change in (None, *self.pending):
             if change is not None:
                 self._make(change)
@@ -84,22 +89,22 @@ class Twin:
                 self.pending = []
                 return None
         return (
-            f"the journal has entries {journal.first_index} to {journal.last_index} of terms up to {kept[-1]}, term "
-            f"{journal.term} and vote {journal.voted_for} after a restart; synced were {promised}"
+            f"after a restart, the journal has entries {journal.first_index} to {journal.last_index} with terms up to "
+            f"{kept[-1]}, current term {journal.term} and vote {journal.voted_for}, but it had synced {promised}"
         )
 
 
 class WatchedJournal(Journal):
-    """A journal that keeps its twin up to date."""
+    """The real journal, extended to report every change to its durability model in `twin`."""
 
     twin: Twin
     watch: Watch
     synced_ranges: list[tuple[Path, int]]
-    """The files, and how much of each was synced when the journal was opened: no flipped bit in there may go
-    unnoticed."""
+    """The segment files, each with the number of bytes that were synced when the journal was opened. The journal must
+    detect any flipped bit in these ranges."""
 
     def begin(self, twin: Twin, watch: Watch) -> None:
-        """Watch a journal that was just opened."""
+        """Attach the durability model and the observer to a journal that was just opened."""
         self.twin, self.watch = twin, watch
         active = self._active
         self.synced_ranges = [

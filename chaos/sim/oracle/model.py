@@ -1,7 +1,9 @@
-"""A reference model of the metadata in plain dictionaries: the result of each command. `model_queries` reads it.
+"""A reference model of the metadata in plain dictionaries, which computes the result of each command. `model_queries`
+answers queries from it.
 
-It covers what the workload uses: buckets without versioning, objects that are stored in their row, in chunks or in the
-parts of an upload, conditions by ETag, reference counts and the horizon. Refusals are compared by their code alone.
+It covers what the workload uses: buckets without versioning; objects that are stored inline, in chunks or in the parts
+of an upload; conditions by ETag; reference counts; and the garbage collection horizon. Refusals are compared only by
+their code.
 """
 
 from bisect import insort
@@ -37,25 +39,27 @@ from metaraft.protocol.results import (
 from metaraft.rows.schema import scheme_bytes
 
 SCHEME = Replicated(3)
-"""The only scheme of all buckets."""
+"""The storage scheme of every bucket in the model."""
 
 RESULT_KEPT_MS = MINUTE_MS = 60_000
-"""How long after its `not_after` a result is kept, at least. Results of one entry expire together, in the minute after
-that of the last one."""
+"""The minimum time for which a command's result is kept after its `not_after` time.
+
+All results of one log entry expire together, at the next full minute after the last of them is due.
+"""
 
 CHUNK_BYTES = 100
-"""Size of all chunks."""
+"""The size of every chunk in the model."""
 
 ROWS_MAX = 12
-"""Rows that a listing reads: `limits.scan_rows_max` of the simulated members."""
+"""The maximum number of rows that one listing reads. It is the `limits.scan_rows_max` of the simulated members."""
 
 
 type PartKept = tuple[PartHead, tuple[bytes, ...]]
-"""A part and its chunks."""
+"""The header of an uploaded part, and the ids of its chunks."""
 
 
 class _Begun(NamedTuple):
-    """An upload in progress, with its parts by number."""
+    """A multipart upload in progress, with its parts by number."""
 
     bucket: str
     upload: Upload
@@ -63,7 +67,7 @@ class _Begun(NamedTuple):
 
 
 class _Completed(NamedTuple):
-    """An upload that has become an object: its ETag, the result of the completion, and its parts in order."""
+    """A completed multipart upload: its ETag, the result of the completion, and its parts in order."""
 
     etag: str
     done: ObjectDone
@@ -71,7 +75,7 @@ class _Completed(NamedTuple):
 
 
 def refused(code: str) -> Failed:
-    """A refusal. Its message is not compared."""
+    """Return a refusal with this error code. Its message is empty, because messages are not compared."""
     return Failed("refused", code, "")
 
 
@@ -80,7 +84,7 @@ def _unavailable(code: str) -> Failed:
 
 
 def same(one: object, other: object) -> bool:
-    """Whether two results or answers are equal, refusals without their messages."""
+    """Return whether two command results or query answers are equal, ignoring the messages of refusals."""
     if isinstance(one, Failed) and isinstance(other, Failed):
         return (one.kind, one.code, one.detail) == (other.kind, other.code, other.detail)
     if isinstance(one, ObjectsDeleted) and isinstance(other, ObjectsDeleted):
@@ -90,7 +94,7 @@ def same(one: object, other: object) -> bool:
 
 
 class Model:
-    """The metadata at one index."""
+    """The reference model of the metadata at one log index."""
 
     def __init__(self) -> None:
         self.time_ms = self.date_ms = 0
@@ -110,10 +114,13 @@ class Model:
         self._entries = 0
         self._new: list[bytes] = []
         self._until_ms = 0
-        self._results_ms = 0  # results expire by the slower of state time and measured time
+        self._results_ms = 0  # clock for expiring results: the slower of state time and measured time
 
     def copy(self) -> Self:
-        """An independent copy. Only the copy may go on: the results of commands are shared."""
+        """Return an independent copy of the model.
+
+        Only the copy may execute more commands, because the two models share the stored results of commands.
+        """
         other = object.__new__(type(self))
         other.__dict__.update(self.__dict__)
         other.buckets = dict(self.buckets)
@@ -127,7 +134,7 @@ class Model:
     # ---- commands
 
     def begin(self, state_time_ms: int, reading: Reading | None = None) -> None:
-        """Begin an entry: advance the clocks, and expire old results."""
+        """Begin a log entry: advance the clocks, and expire old command results."""
         step_ms = max(0, state_time_ms - self.time_ms)
         self.time_ms += step_ms
         self._results_ms += min(step_ms, reading.elapsed_ms) if reading and self.clock else step_ms
@@ -141,14 +148,15 @@ class Model:
         self._new, self._until_ms = [], 0
 
     def end(self) -> None:
-        """End an entry."""
+        """Finish a log entry, and schedule the expiry of the results of its commands."""
         if self._new:
             self._entries += 1
             expiry_ms = self._results_ms + self._until_ms - self.time_ms + RESULT_KEPT_MS
             insort(self._kept, (-(-expiry_ms // MINUTE_MS), self._entries, self._new))
 
     def execute(self, envelope: Envelope) -> Result:
-        """The result of a command. A repeated command gets the same result while that is kept."""
+        """Execute a command, and return its result. A repeated command returns its first result for as long as that
+        result is kept."""
         known = self.known.get(envelope.key)
         if known is not None:
             return known
@@ -162,7 +170,7 @@ class Model:
         return result
 
     def apply(self, command: AnyCommand) -> Result:
-        """The result of a command that is not a repetition."""
+        """Apply a command without checking for repetition, and return its result."""
         return _COMMANDS[type(command)](self, command)
 
     def _revise(self) -> int:
@@ -173,14 +181,14 @@ class Model:
         return Done(self.revision)
 
     def register_disk(self, command: RegisterDisk) -> Result:
-        """A disk that is registered again stays as it was."""
+        """Register a disk. Registering a known disk again changes nothing."""
         if command.disk.disk_id in self.disks:
             return Done(self.revision)
         self.disks[command.disk.disk_id] = command.disk
         return Done(self._revise())
 
     def create_bucket(self, command: CreateBucket) -> Result:
-        """A new bucket gets an id that no other one had."""
+        """Create a bucket with an id that no other bucket has had."""
         if command.name in self.buckets:
             return refused("BucketAlreadyExists")
         self._revise()
@@ -204,7 +212,8 @@ class Model:
         return Done(self._revise())
 
     def _free_preserved(self, bucket: str) -> None:
-        """Release the ended versions that no snapshot has. This model keeps none."""
+        """Release the old versions that no snapshot needs. This base model keeps no old versions, so it does
+        nothing."""
 
     def put_object(self, command: PutObject) -> Result:
         bucket = self.buckets.get(command.bucket)
@@ -239,7 +248,7 @@ class Model:
         self.trash += self._references_of(version)
 
     def _references_of(self, version: Version) -> tuple[bytes, ...]:
-        """The references of a version that is replaced or deleted, in the order in which they are dropped."""
+        """Return the chunk references of a replaced or deleted version, in the order in which they are dropped."""
         match version.body:
             case Parts(parts):
                 return tuple(ref.chunk_id for part in parts for ref in part.chunks)
@@ -255,7 +264,8 @@ class Model:
         return condition.if_none_match is not None and version is not None
 
     def _refer(self, names: Iterable[bytes], stored: Iterable[StoredChunk]) -> bool:
-        """Count references to chunks, if the command has stored each of them on enough disks; else none."""
+        """Add a reference to each chunk in `names`. Return False and change nothing unless each chunk was stored on
+        enough disks."""
         fresh: dict[bytes, tuple[int, list[bytes]]] = {}
         for chunk in stored:
             disks = self._acknowledging(chunk.acks)
@@ -276,7 +286,7 @@ class Model:
         return [ack.disk_id for ack in acks if ack.disk_id in self.disks]
 
     def delete_object(self, command: DeleteObject) -> Result:
-        """A missing object is no error."""
+        """Delete an object. Deleting a missing object is not an error."""
         if command.bucket not in self.buckets:
             return refused("NoSuchBucket")
         if self._unmet(command.bucket, command.key, command.condition):
@@ -288,7 +298,7 @@ class Model:
         return ObjectDone(self._revise(), self.date_ms, "", existed=True)
 
     def delete_objects(self, command: DeleteObjects) -> Result:
-        """Single deletes in order."""
+        """Delete several objects, one after another."""
         if command.bucket not in self.buckets:
             return refused("NoSuchBucket")
         deleted = ObjectsDeleted({}, {}, "off")
@@ -309,12 +319,12 @@ class Model:
         return UploadDone(upload)
 
     def begun(self, bucket: str, key: str, upload_id: bytes) -> _Begun | None:
-        """An upload in progress under that key."""
+        """Return the multipart upload in progress with this bucket, key and id, or None."""
         begun = self.uploads.get(upload_id)
         return begun if begun is not None and (begun.bucket, begun.upload.key) == (bucket, key) else None
 
     def put_part(self, command: PutPart) -> Result:
-        """A part replaces the one with the same number."""
+        """Add a part to an upload, replacing any part with the same number."""
         bucket = self.buckets.get(command.bucket)
         if bucket is None or bucket.bucket_id != command.bucket_id:
             return refused("NoSuchBucket")
@@ -334,7 +344,7 @@ class Model:
         return PartDone(number, self.date_ms, command.etag)
 
     def complete_upload(self, command: CompleteUpload) -> Result:
-        """A repeated completion gets the first one's result."""
+        """Complete a multipart upload. A repeated completion returns the result of the first."""
         if command.bucket not in self.buckets:
             return refused("NoSuchBucket")
         begun = self.begun(command.bucket, command.key, command.upload_id)
@@ -380,7 +390,7 @@ class Model:
         return self._revise()
 
     def dereference(self, command: Dereference) -> Result:
-        """Drop references in the trash, the oldest first."""
+        """Drop the chunk references that are in the trash, oldest first."""
         if not self.trash:
             return Dereferenced(0, more=False)
         revision = self._revise()
@@ -392,7 +402,7 @@ class Model:
         return Dereferenced(len(down), more=bool(self.trash))
 
     def mark_garbage(self, command: MarkGarbage) -> Result:
-        """Mark chunks for deletion that have had no reference since before the horizon."""
+        """Mark chunks as garbage if they have had no reference since before the command's horizon."""
         if command.horizon > self.revision:
             return refused("HorizonTooNew")
         zero = [(chunk.zero_since, name) for name, chunk in self.chunks.items() if chunk.zero_since is not None]
@@ -413,7 +423,7 @@ class Model:
 
 
 def names_of(parts: Iterable[PartKept]) -> tuple[bytes, ...]:
-    """The chunks of parts, in order."""
+    """Return the chunk ids of the parts, in order."""
     return tuple(name for _, names in parts for name in names)
 
 

@@ -1,6 +1,7 @@
-"""Adds transactions, renames and snapshots to the reference model.
+"""Adds transactions, renames and bucket snapshots to the reference model.
 
-A transaction runs on a copy of the model, which is dropped after a refusal. A snapshot is a copy of a bucket's objects.
+A transaction runs on a copy of the model, which is discarded after a refusal. A snapshot is a copy of a bucket's
+objects.
 """
 
 from typing import NamedTuple
@@ -20,7 +21,7 @@ from metaraft.protocol.results import Failed, ObjectDone, Result, SnapshotAdded,
 
 
 class Taken(NamedTuple):
-    """A snapshot, with the objects by key."""
+    """A bucket snapshot in the model, with its objects by key."""
 
     bucket: str
     snapshot: Snapshot
@@ -28,7 +29,7 @@ class Taken(NamedTuple):
 
 
 class _Kept(NamedTuple):
-    """A version that has ended while a snapshot had it."""
+    """A version that was overwritten or deleted, and is kept because a snapshot shows it."""
 
     bucket: str
     key: str
@@ -36,13 +37,14 @@ class _Kept(NamedTuple):
 
 
 class SnapshotModel(Model):
-    """The metadata at one index."""
+    """The reference model of the metadata at one log index, extended with transactions, renames and bucket
+    snapshots."""
 
     taken: tuple[Taken, ...] = ()
     _ended: tuple[_Kept, ...] = ()
 
     def apply(self, command: AnyCommand) -> Result:
-        """The result of a command that is not a repetition."""
+        """Apply a command without checking for repetition, and return its result."""
         match command:
             case Transact():
                 return self._transact(command)
@@ -149,7 +151,8 @@ class SnapshotModel(Model):
                 self._revise()
 
     def _references_of(self, version: Version) -> tuple[bytes, ...]:
-        """The parts of an upload stay until no version has them."""
+        """Return the chunk references to drop for a version. The parts of a multipart upload are kept while another
+        version uses them."""
         others = (*self.objects.values(), *(kept.version for kept in self._ended))
         if isinstance(version.body, Assembled) and any(other.body == version.body for other in others):
             return ()

@@ -1,4 +1,4 @@
-"""The model's answer to each query. Refusals are compared by their code alone."""
+"""Computes the reference model's answer to each query. Refusals are compared only by their code."""
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
@@ -18,20 +18,23 @@ from metaraft.rows.schema import LEVEL
 
 
 def agrees(model: SnapshotModel, query: AnyQuery, answer: QueryResult) -> bool:
-    """Whether the model gives this answer. It does not know when a version of a snapshot has ended."""
+    """Return whether the model gives this answer to the query.
+
+    The `ended` field of a snapshot's version is ignored, because the model does not track it.
+    """
     if isinstance(answer, ObjectFound) and answer.version.ended:
         answer = replace(answer, version=replace(answer.version, ended=0))
     return same(expected_answer(model, query), answer)
 
 
 def expected_answer(model: SnapshotModel, query: AnyQuery) -> QueryResult:
-    """The model's answer."""
+    """Return the answer that the model gives to a query."""
     found: QueryResult = _QUERIES[type(query)](model, query)
     return found
 
 
 def _objects_of(model: SnapshotModel, name: str) -> tuple[Bucket | None, Mapping[str, Version]]:
-    """The bucket that a name or an alias stands for, and the objects under that name."""
+    """Resolve a bucket name or a snapshot alias, and return the bucket and the objects that it shows."""
     if name in model.buckets:
         return model.buckets[name], {key: version for (bucket, key), version in model.objects.items() if bucket == name}
     for taken in model.taken:
@@ -53,7 +56,8 @@ def _list_buckets(model: SnapshotModel, _query: ListBuckets) -> QueryResult:
 
 
 def _get_object(model: SnapshotModel, query: GetObject) -> QueryResult:
-    """The current version, its parts if it came from an upload, and the holders of its chunks."""
+    """Return the current version of an object, its parts if it came from a multipart upload, and the disks that store
+    its chunks."""
     bucket, versions = _objects_of(model, query.bucket)
     if bucket is None:
         return refused("NoSuchBucket")
@@ -95,7 +99,7 @@ def _list_parts(model: SnapshotModel, query: ListParts) -> QueryResult:
 
 
 def _list_objects(model: SnapshotModel, query: ListObjects) -> QueryResult:
-    """A page of keys and common prefixes."""
+    """Return one page of keys and common prefixes."""
     bucket, versions = _objects_of(model, query.bucket)
     if bucket is None:
         return refused("NoSuchBucket")
@@ -125,7 +129,7 @@ def _references(names: Iterable[bytes]) -> tuple[ChunkRef, ...]:
 
 
 def _group(key: str, query: ListObjects) -> str | None:
-    """The common prefix under which a key is listed."""
+    """Return the common prefix under which a listing groups the key, or None if the key is listed individually."""
     if not query.delimiter or not key.startswith(query.prefix):
         return None
     head, found, _ = key[len(query.prefix) :].partition(query.delimiter)

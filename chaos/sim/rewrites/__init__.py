@@ -1,1 +1,1 @@
-"""The parts of the simulation of rewrites: content without bytes, clients, and invariants."""
+"""The components of the rewrite simulator: simulated object content, clients, and invariants."""

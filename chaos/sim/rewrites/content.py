@@ -1,5 +1,8 @@
-"""Content without bytes. A chunk is only an id, and a rewritten chunk remembers which original chunk it stands for and
-under which part key. Seals, uploads and acknowledgements are the product's."""
+"""Simulated object content without real bytes.
+
+A chunk is only an id. For each rewritten chunk, the simulator records the original chunk and the part key that encrypts
+it. Seals, uploads and acknowledgements use the product's own code.
+"""
 
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -21,11 +24,12 @@ from metaraft.protocol.model import Bucket, ChunkRef, Coded, Part, Scheme, Versi
 from metaraft.protocol.named_keys import WrappedKey
 
 type Ciphertexts = dict[bytes, tuple[bytes, bytes]]
-"""By the id of a rewritten chunk: the id of the original chunk, and the part key if it is encrypted."""
+"""Maps the id of a rewritten chunk to the id of its original chunk, and to its part key if it is encrypted."""
 
 
 class SimulatedContent:
-    """An `api.steward.rewrites.content.Content` for one process. Rows have object keys unwrapped."""
+    """A simulated `api.steward.rewrites.content.Content` for one process. Object keys are stored unwrapped in the
+    metadata."""
 
     def __init__(self, world: World, writer: Writer, buffers: BufferPool, ciphertexts: Ciphertexts) -> None:
         self._world = world
@@ -35,7 +39,8 @@ class SimulatedContent:
 
     @asynccontextmanager
     async def stored(self, chunks: Sequence[ChunkRef], scheme: Scheme) -> AsyncIterator[PendingChunks]:
-        """Store chunks. Some writers then stall until their acknowledgements are void."""
+        """Store chunks, and yield them as pending. Some writers stall first, until their acknowledgements have
+        expired."""
         async with self._writer.pending(scheme, 1) as pending:
             for ref in chunks:
                 buffer = await self._buffers.acquire(SMALL_BYTES)
@@ -48,7 +53,10 @@ class SimulatedContent:
             yield pending
 
     async def key(self, _bucket: Bucket, _key: str, drafted: Encryption | None, /) -> tuple[NewKey, bool]:
-        """The key service is sometimes unavailable, and sometimes cannot open a draft's key any more."""
+        """Return an object key, and whether it is the key of the existing draft.
+
+        The simulated key service is sometimes unavailable, and sometimes cannot unwrap the draft's key.
+        """
         await self._world.clock.sleep(self._world.delay())
         if self._world.disturbed(0.01):
             raise Unavailable("VaultUnavailable", "the key service does not respond")
@@ -57,7 +65,7 @@ class SimulatedContent:
         return NewKey(ObjectKey(secret), Encryption("s3", WrappedKey(secret))), kept is not None
 
     async def open_key(self, _bucket: Bucket, _key: str, version: Version, /) -> ObjectKey:
-        """The object key in the version's row."""
+        """Return the object key that is stored unwrapped in the version's metadata."""
         assert version.encryption is not None
         return ObjectKey(version.encryption.key.sealed)
 
@@ -65,7 +73,8 @@ class SimulatedContent:
     async def store(
         self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey | None, paced: Paced, /
     ) -> AsyncIterator[tuple[Part, PendingChunks]]:
-        """Store a new chunk for each chunk of a part."""
+        """Rewrite a part by storing a new chunk for each of its chunks, and yield the new part and the pending
+        chunks."""
         await paced(source.size)
         secret, compressed = self._world.random.randbytes(32), bucket.compression.covers(is_encrypted=key is not None)
         chunks, seal = [], b""
@@ -83,18 +92,19 @@ class SimulatedContent:
     async def recode(
         self, _bucket: Bucket, _source: Scheme, chunk: ChunkRef, scheme: Scheme, /
     ) -> AsyncIterator[PendingChunks]:
-        """Store a chunk under another scheme."""
+        """Store a chunk with another replication or erasure coding scheme."""
         async with self.stored((chunk,), scheme) as pending:
             yield pending
 
     async def probe(self, _bucket: Bucket, _scheme: Scheme, _chunk: ChunkRef, /) -> None:
-        """No fault destroys a file here."""
+        """Count a probe of a chunk of a resumed draft. The probe always succeeds, because this simulator destroys no
+        files."""
         self._world.counts["chunks of resumed drafts"] += 1
         await self._world.clock.sleep(self._world.delay())
 
 
 def files_of(chunk: ChunkRef, scheme: Scheme) -> list[bytes]:
-    """The ids of a chunk's fragments, or its own id if it is replicated."""
+    """Return the ids of a chunk's fragments, or the chunk's own id if it is replicated."""
     if not isinstance(scheme, Coded):
         return [chunk.chunk_id]
     return [sha256(chunk.chunk_id + bytes([scheme.k, scheme.m, index])).digest() for index in range(scheme.disks)]

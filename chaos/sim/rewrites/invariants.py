@@ -1,10 +1,10 @@
 """Invariants of rewrites.
 
-* A command of a rewrite changes no usage, quota or feed, and of a version only its body and its encryption.
-* A version decrypts to the same content after its swap as before it.
-* No disk deletes a file that a referenced row names there.
-* When all faults have ended, every version reaches its goal, each file is on a disk of its class, all counts are exact,
-  and nothing else remains.
+* A rewrite command changes no usage, quota or feed. In a version, it changes only the body and the encryption.
+* A version decrypts to the same content after its body is swapped as before.
+* No disk deletes a file that the metadata references on that disk.
+* After all faults have stopped, every version reaches its target format, each file is on a disk of its storage class,
+  all counts are exact, and nothing else remains.
 """
 
 from collections.abc import Iterator, Sequence
@@ -53,7 +53,7 @@ _UNFINISHED = (Kind.REWRITE, Kind.CONVERSION, Kind.TRASH, Kind.ZERO, Kind.UPLOAD
 
 
 class CheckedState(State):
-    """The metadata, which checks each command of a rewrite."""
+    """The simulated metadata, extended to check the invariants after each rewrite command."""
 
     def __init__(self, world: World, ciphertexts: Ciphertexts, disks: Sequence[Disk]) -> None:
         super().__init__(world, lambda _keys, _command: None)
@@ -61,7 +61,7 @@ class CheckedState(State):
         self._disks = disks
 
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
-        """Apply one command."""
+        """Apply one command. For a rewrite command, check that it changes only how the version is stored."""
         if not isinstance(command, StagePart | Rewrite):
             return super().apply(command, envelope)
         others, before = [*self._rows(*_UNTOUCHED)], dict(self._rows(*_VERSIONS))
@@ -71,31 +71,38 @@ class CheckedState(State):
         outcome = f"refused with {result.code}" if isinstance(result, Failed) else "applied"
         self._world.counts[f"{type(command).__name__} {outcome}"] += 1
         if others != [*self._rows(*_UNTOUCHED)]:
-            self._world.fail("unchanged", f"{command} has changed a usage, a quota or a feed")
+            self._world.fail("unchanged", f"the rewrite command {command} changed a usage count, a quota or a feed")
         for key, row in self._rows(*_VERSIONS):
             if row != before[key] and (meaning := self._meaning(decode_version(row))) != meant.get(key):
-                self._world.fail("unchanged", f"{meant.get(key)} has become {meaning}")
+                self._world.fail(
+                    "unchanged",
+                    f"a rewrite changed the metadata or content of a version from {meant.get(key)} to {meaning}",
+                )
         return result
 
     def on_deleted(self, disk: Disk, file_id: bytes) -> None:
-        """A daemon has deleted a file."""
+        """Check that a file that a daemon has just deleted is not referenced on that disk."""
         self._world.counts["deleted files"] += 1
         for scheme in chunk_schemes(self.rows, 1):
             row = self.rows.get(chunk_key(1, scheme, file_id))
             if row is not None and (chunk := decode_chunk(row)).count and disk.disk_id in chunk.holders:
-                self._world.fail("dangling reference", f"{file_id.hex()[:8]} was deleted from a holder: {chunk}")
+                self._world.fail(
+                    "dangling reference",
+                    f"file {file_id.hex()[:8]} was deleted from a disk on which the metadata still references it: "
+                    f"{chunk}",
+                )
 
     def unsettled(self) -> str | None:
-        """What is not yet as it should be, or None."""
+        """Describe a difference from the expected final state, or return None if the cluster has settled."""
         for key, _ in self._rows(*_UNFINISHED):
-            return f"there are rows of the kind {Kind(key[0]).name}"
+            return f"the metadata still has {Kind(key[0]).name} rows"
         needed = set()
         for key, row in self._rows(*_VERSIONS):
             version, bucket = decode_version(row), self.rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
-            assert bucket is not None, "no bucket is deleted"
+            assert bucket is not None, "the bucket must exist, because the workload never deletes buckets"
             goal, parts = goal_of(decode_bucket(bucket), version), self._parts(version)
             if goal.needs_new_chunks or any(map(goal.needs_rewrite, parts)):
-                return f"the version of revision {version.revision} has not reached {goal}"
+                return f"the version with revision {version.revision} has not been rewritten to {goal}"
             if isinstance(version.body, Assembled):
                 needed |= {version.body.upload_id + number.to_bytes(2) for number, _ in version.body.parts}
         if leaked := {key[len(space_key(1)) :] for key, _ in self._rows(Kind.PART)} - needed:
@@ -104,24 +111,25 @@ class CheckedState(State):
         for key, row in self._rows(Kind.CHUNK):
             scheme = parse_scheme(key[-CHUNK_ID_BYTES - SCHEME_BYTES : -CHUNK_ID_BYTES])
             if not zones.pool(scheme.pool) >= set(decode_chunk(row).holders):
-                return f"a file of {scheme} is on a disk of another class"
+                return f"a file with scheme {scheme} is on a disk of another storage class"
         named = {key[-CHUNK_ID_BYTES:] for key, _ in self._rows(Kind.CHUNK)}
         files = sum(len(disk.replicas.keys() - named) for disk in self._disks)
-        return f"the disks have {files} files without a row" if files else None
+        return f"the disks have {files} files that the metadata does not list" if files else None
 
     def check_counts(self) -> None:
-        """Count all references, and open every version."""
+        """Verify all reference counts, and check that every version can be decrypted."""
         if (wrong := compare(self.rows)) != WrongCounters():
             self._world.fail("reference counts", str(wrong))
         for _, row in self._rows(*_VERSIONS):
             self._meaning(decode_version(row))
 
     def _meaning(self, version: Version) -> tuple[Version, object]:
-        """A version without its body and its encryption, and its plain content."""
+        """Return what a rewrite must preserve: the version without its body and encryption, and its decrypted
+        content."""
         try:
             content = self._content(version)
         except Corrupt as error:
-            self._world.fail("content", f"the version of revision {version.revision} does not open: {error.message}")
+            self._world.fail("content", f"the version with revision {version.revision} cannot be read: {error.message}")
             content = None
         return replace(version, body=Inline(b""), encryption=None), content
 
@@ -145,7 +153,7 @@ class CheckedState(State):
             return [*body.parts] if isinstance(body, Parts) else []
         parts = [part for number, _ in body.parts if (part := find_part(self.rows, 1, body.upload_id, number))]
         if len(parts) < len(body.parts):
-            raise Corrupt("NoSuchPart", "a part of it is gone")
+            raise Corrupt("NoSuchPart", "a part of the version is missing")
         return parts
 
     def _rows(self, *kinds: Kind) -> Iterator[tuple[bytes, bytes]]:

@@ -1,5 +1,8 @@
-"""Loses commands of rewrites, and sends old ones again at the worst moment: between two commands on the same version,
-as new commands, and past the lease. That is worse than any late message."""
+"""A metadata client that loses rewrite commands, and replays them later at the worst moment.
+
+A lost command is replayed between two commands on the same version, as a new command that bypasses the lease check.
+That is worse than any delayed message.
+"""
 
 from collections import defaultdict
 from contextlib import suppress
@@ -15,14 +18,16 @@ from metaraft.protocol.commands.rewrites import Rewrite, StagePart
 
 
 class ReplayingClient(MetadataClient):
-    """The client of one process."""
+    """The metadata client of one process, which loses some rewrite commands and replays them later."""
 
     def __init__(self, world: World, process: Process, state: State) -> None:
         super().__init__(world, process, state)
-        self._lost: defaultdict[int, list[StagePart | Rewrite]] = defaultdict(list)  # by the version's revision
+        # Lost commands by the revision of their version.
+        self._lost: defaultdict[int, list[StagePart | Rewrite]] = defaultdict(list)
 
     async def commit[R](self, command: Command[R], *, deadline: float, **more: Any) -> R:
-        """Apply a command, perhaps after an old one."""
+        """Commit a command. A rewrite command may be preceded by the replay of a lost command, or may be lost
+        itself."""
         if isinstance(command, StagePart | Rewrite):
             world, lost = self._world, self._lost[command.revision]
             if lost and world.disturbed(0.4):

@@ -1,4 +1,5 @@
-"""Clients that store, copy, tag, move and delete objects, and an operator who keeps changing buckets and classes."""
+"""Simulated clients that store, copy, tag, transition and delete objects, and an operator who keeps changing buckets
+and storage classes."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -42,19 +43,19 @@ SCHEMES = (Replicated(2), Replicated(3), Coded(2, 1), Coded(4, 2))
 CLASSES: dict[str, Scheme] = {"STANDARD_IA": Replicated(2), "GLACIER_IR": Coded(2, 1)}
 
 _RULE = {"Filter": {}, "Status": "Enabled", "Transitions": [{"Days": 0, "StorageClass": "STANDARD_IA"}]}
-"""No job scans by it: a transition only needs its bucket to have rules."""
+"""A lifecycle rule that no worker evaluates. It exists only because a transition requires its bucket to have rules."""
 
 _POOL = tuple(
     ChunkRef(sha256(bytes([number])).digest(), 0, size, size) for number, size in enumerate([MIB] * 20 + [KIB] * 5)
 )
-"""So few chunks that objects, drafts and garbage often share them."""
+"""The chunks that objects are made of. There are so few that objects, drafts and garbage often share them."""
 
 type Act = Callable[[str, str], Awaitable[None]]
-"""One operation of a client, on a bucket and a key."""
+"""One client operation, which is called with a bucket name and a key."""
 
 
 class Workload:
-    """The clients of one process."""
+    """The clients and operators of one API process in the rewrite simulation."""
 
     def __init__(self, world: World, meta: MetaCalls, content: SimulatedContent) -> None:
         self._world = world
@@ -63,7 +64,7 @@ class Workload:
         self._content = content
 
     async def create_buckets(self) -> None:
-        """With a feed and a quota, which no rewrite may touch."""
+        """Create the buckets, each with a change feed and a quota that no rewrite may affect."""
         for name in BUCKETS:
             await self._meta.commit(CreateBucket(name, "root", Replicated(3)))
             await self._meta.commit(SwitchFeed(name, on=True))
@@ -72,20 +73,21 @@ class Workload:
         await self._meta.commit(SetVersioning("versioned", "enabled"))
 
     def acts(self) -> list[Act]:
-        """What a client does with a key."""
+        """Return the operations from which a client picks at random. Repeated entries are picked more often."""
         return [
             *(self._put, self._put, self._put_inline, self._upload, self._upload),
             *(self._copy, self._copy, self._tag, self._transition, self._delete, self._delete),
         ]
 
     def operators(self) -> list[Callable[[], Awaitable[None]]]:
-        """What runs beside the clients."""
+        """Return the operator tasks that run alongside the clients."""
         return [self._run_operator, self._run_class_operator]
 
     async def finish(self) -> None:
-        """Give STANDARD all disks if it cannot carry the coding of a bucket, since files that do not fit do not move.
+        """Give all disks to the STANDARD class if it has too few for a bucket's erasure coding, because files that do
+        not fit are never moved.
 
-        The API refuses such a coding, but the operators here commit it directly.
+        The API refuses such an erasure coding scheme, but the simulated operators commit it directly.
         """
         space = (await self._meta.read(GetSpace())).space
         if any(shortage(scheme, space.disks) for scheme in await buckets_by_scheme(self._meta)):
@@ -93,14 +95,14 @@ class Workload:
                 await self._meta.commit(SetClassDisks(name, ()))
 
     async def run_client(self) -> None:
-        """Do one operation after the other, while the world has some left."""
+        """Run one random operation after another, until the simulation has no operations left."""
         while self._world.take_operation():
             await self._world.clock.sleep(3 * self._random.random())
             with suppress(TrilithError):
                 await self._random.choice(self.acts())(self._random.choice(BUCKETS), self._random.choice(KEYS))
 
     async def _run_operator(self) -> None:
-        """Change the scheme, the compression or the encryption of a bucket now and then, until cancelled."""
+        """Change the scheme, the compression or the encryption of a bucket at random intervals, until cancelled."""
         while True:
             await self._world.clock.sleep(20 * self._random.random())
             name, draw = self._random.choice(BUCKETS), self._random.random()
@@ -116,7 +118,7 @@ class Workload:
                     await self._meta.commit(EncryptExisting(name))
 
     async def _run_class_operator(self) -> None:
-        """Add a class, change its disks or try to remove it now and then, until cancelled."""
+        """Add a storage class, change its disks or try to remove it at random intervals, until cancelled."""
         while True:
             name, scheme = self._random.choice([*CLASSES.items()])
             with suppress(TrilithError):
@@ -134,7 +136,7 @@ class Workload:
         return self._random.choice(("", "", "", "", *CLASSES))
 
     async def _part(self, name: str, storage_class: str) -> tuple[int, Part]:
-        """The id of a bucket, and a part for it."""
+        """Return the id of a bucket, and a part of random chunks in the scheme of the bucket or the storage class."""
         bucket, scheme = (await self._meta.read(GetBucket(name))).bucket, CLASSES.get(storage_class)
         scheme = bucket.scheme if scheme is None else replace(scheme, pool=CLASS_NAMES.index(storage_class))
         chunks = tuple(self._random.sample(_POOL, self._random.randint(1, 3)))
@@ -176,7 +178,7 @@ class Workload:
         return replace(command, encryption=version.encryption, storage_class=self._class())
 
     async def _transition(self, name: str, key: str) -> None:
-        """Move a version, as the scan of a lifecycle rule does."""
+        """Transition a version to a random storage class, as a lifecycle rule does."""
         found = await self._meta.read(GetObject(name, key))
         await self._world.clock.sleep(self._random.random())
         expiry = Expiry("current", key, 0, found.version.revision, storage_class=self._random.choice([*CLASSES]))
@@ -187,6 +189,6 @@ class Workload:
         await self._meta.commit(SetTags(name, key, {"tag": str(self._random.random())}))
 
     async def _delete(self, name: str, key: str) -> None:
-        """Delete the newest version for good."""
+        """Permanently delete the newest version of a key."""
         version = (await self._meta.read(GetObject(name, key))).version
         await self._meta.commit(DeleteObject(name, key, which=Which(None if version.null else version.revision)))

@@ -1,1 +1,1 @@
-"""The parts of `chaos.sim.simulate_slices`."""
+"""The steward and the invariants that `chaos.sim.simulate_slices` uses."""

@@ -1,13 +1,13 @@
-"""The invariants of slices.
+"""The invariants of slices, the parts of the key space that the stewards divide among themselves.
 
 | invariant | meaning |
 |---|---|
 | order | two requests for one key are in flight only if the lease or share of the earlier steward has expired |
-| fencing | no command is accepted after a slice of its share has gone to another share |
-| level | from level 4 on, a steward without a share finds no work, and its commands are refused |
-| rate | all stewards together keep to a rate |
+| fencing | no command is accepted after a slice of its share has been given to another share |
+| level | from feature level 4 on, a steward without a share finds no work, and its commands are refused |
+| rate | all stewards together stay within a rate limit |
 | obstacles | the success of one steward does not hide the error of another |
-| convergence | in the end the shares are fair, all keys are sent, and a steward with a share holds the lease |
+| convergence | in the end, the shares are fair, all keys are sent, and a steward with a share holds the lease |
 """
 
 from collections import defaultdict
@@ -30,15 +30,19 @@ from metaraft.rows.slices import LEASE_EPOCH_MAX
 
 
 class CheckedState(State):
-    """Metadata that begins at level 3, and the requests that the stewards have sent. `sent` has their keys."""
+    """The simulated metadata, extended to check the invariants of slices. It starts at feature level 3.
+
+    `sent` has the keys of all requests that the stewards have sent.
+    """
 
     def __init__(self, world: World) -> None:
         super().__init__(world, lambda _keys, _command: None, SLICES_LEVEL - 1)
         self.sent: list[str] = []
         self.lease_holder = ""
-        self._epochs = [0] * SLICES  # of the newest share that had each slice
-        self._granted: dict[int, tuple[Share, int]] = {}  # by epoch, with the time of the last renewal
-        self._in_flight: defaultdict[str, dict[int, float]] = defaultdict(dict)  # by key and epoch, until when
+        self._epochs = [0] * SLICES  # for each slice, the epoch of the newest share that included it
+        self._granted: dict[int, tuple[Share, int]] = {}  # shares by epoch, each with the time of its last renewal
+        # When each pending request finishes, by key and epoch.
+        self._in_flight: defaultdict[str, dict[int, float]] = defaultdict(dict)
 
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
         result = super().apply(command, envelope)
@@ -60,12 +64,18 @@ class CheckedState(State):
         return found
 
     def note_request(self, key: str, epoch: int, ends_at: float) -> None:
-        """A steward sends a request, which stays in flight even if that steward stops."""
+        """Record that a steward sends a request for a key, and check that no other live steward is sending the same
+        key.
+
+        The request stays in flight even if its steward stops.
+        """
         self.sent.append(key)
         for other, until in self._in_flight[key].items():
             _, renewed_ms = self._granted[min(other, epoch)]
             if other != epoch and until > trio.current_time() and self._world.now_ms - renewed_ms < STEWARD_LEASE_MS:
-                self._world.fail("order", f"the epochs {other} and {epoch} both send the key {key}")
+                self._world.fail(
+                    "order", f"the stewards with epochs {other} and {epoch} are both sending the key {key}"
+                )
         self._in_flight[key][epoch] = ends_at
 
     def _note_granted(self, share: Share) -> None:
@@ -78,9 +88,9 @@ class CheckedState(State):
 
     def _check_level(self, epoch: int) -> None:
         if epoch <= LEASE_EPOCH_MAX and feature_level(self.rows) >= SLICES_LEVEL:
-            self._world.fail("level", "a steward works on slices without a share")
+            self._world.fail("level", "a steward without a share of the slices is still doing work")
 
     def _check_accepted(self, epoch: int) -> None:
         self._check_level(epoch)
         if any(self._epochs[number] != epoch for number in self._granted[epoch][0].numbers):
-            self._world.fail("fencing", f"a command of the former epoch {epoch} was accepted")
+            self._world.fail("fencing", f"a command with the outdated epoch {epoch} was accepted")

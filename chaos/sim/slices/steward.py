@@ -1,4 +1,5 @@
-"""A steward with the product's lease, queries and pace, whose worker sends the keys of a backlog again and again."""
+"""A simulated steward that uses the product's lease, queries and rate limit. Its worker repeatedly sends the keys of a
+replication backlog."""
 
 from typing import Any
 
@@ -19,17 +20,17 @@ from metaraft.protocol.slices import Share
 from metaraft.rows.lookups import feature_level
 
 EARLIER = "earlier"
-"""The name of the steward of a release that knows no slices."""
+"""The name of the steward that behaves like an earlier release without slices."""
 
 FAILING = "failing"
-"""The name of the steward that reports an error of the target."""
+"""The name of the steward that always reports an error of the replication target."""
 
 KEYS_PER_S = 4.0
 REQUEST_S_MAX = 5.0
 
 
 async def run_steward(world: World, state: CheckedState, link: int, process: Process) -> None:
-    """Work until cancelled."""
+    """Run a steward that replicates the keys in its share of the backlog, until cancelled."""
     client = _LevelledClient(world, process, state)
 
     def workers(share: Share) -> list[Worker]:
@@ -62,7 +63,7 @@ async def _rest(_epoch: int) -> None:
 
 
 class _LevelledClient(MetadataClient):
-    """Refuses a command of a higher level, as a leader does."""
+    """A metadata client that refuses commands above the cluster's feature level, as the leader does."""
 
     async def commit[R](self, command: Command[R], *, deadline: float, **more: Any) -> R:
         if command.level_min > feature_level(self._state.rows):

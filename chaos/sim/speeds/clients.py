@@ -1,4 +1,5 @@
-"""A steward's connections to the daemons and to the metadata. Each call takes time on the hardware that it uses.
+"""A steward's simulated connections to the daemons and to the metadata. Each call takes time on the hardware that it
+uses.
 
 `docs/internals/simulation.md` says which of the CPU times are measured.
 """
@@ -29,20 +30,24 @@ from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 
 CALL_S = 0.00015
-"""A call, at either end."""
+"""The CPU time of one remote call, at each end."""
 
 UNIX_S_PER_BYTE = 0.4e-9
 DECODE_S_PER_BYTE = 1.3e-9
 PLAN_S, PLAN_S_PER_DISK = 0.0002, 3e-6
-"""The steward's work on a chunk."""
+"""The steward's CPU time to plan the repair of one chunk: a fixed part, and a part per disk in the cluster."""
 
 ROW_S, FILE_S = 4e-6, 0.00005
-"""A member scans a row; it lists or changes a replica or fragment."""
+"""A member's CPU time to scan one row, and to list or change one replica or fragment."""
 
 
 @dataclass
 class Installation:
-    """What all stewards share. `sizes` has the replicas and fragments, and `on_added` gets the id of each new one."""
+    """The simulated hardware and data that all stewards share.
+
+    `sizes` has the size of each replica and fragment by id. `on_added` is called with the id of each one that a repair
+    adds.
+    """
 
     drives: Mapping[str, Drive]
     rows: PaddedRows
@@ -52,7 +57,7 @@ class Installation:
 
 
 class TimedMetadataClient(MetadataClient):
-    """The client of the steward on one host."""
+    """The metadata client of one host's steward. Each call uses simulated CPU time on the steward and the members."""
 
     def __init__(self, world: World, process: Process, state: State, site: Installation, host: Host) -> None:
         super().__init__(world, process, state)
@@ -82,7 +87,8 @@ class TimedMetadataClient(MetadataClient):
 
 
 class TimedChunkClient(SimulatedClient):
-    """The connection of the steward on one host to one daemon."""
+    """The connection from one host's steward to one chunk daemon. Each call uses simulated disk, network and CPU
+    time."""
 
     def __init__(self, world: World, process: Process, daemon: Daemon, site: Installation, host: Host) -> None:
         super().__init__(world, process, daemon, daemon.node)
@@ -95,7 +101,7 @@ class TimedChunkClient(SimulatedClient):
     async def put(
         self, chunk_id: bytes, hashes: bytes, data: Buffer, *, seen: int, deadline: float, **options: Any
     ) -> None:
-        assert options["background"], "repair keeps to the budget"
+        assert options["background"], "repair must send its puts as background work"
         size = self._sizes[chunk_id]
         if not self.on_this_host:
             await self._host.ceiling.wait("out", size, part_of(deadline, BEGIN_SHARE))
@@ -107,8 +113,9 @@ class TimedChunkClient(SimulatedClient):
     async def get(  # type: ignore[override] # callers only iterate over the pieces
         self, chunk_id: bytes, offset: int, length: int, *, deadline: float, background: bool = False
     ) -> AsyncIterator[AsyncIterator[bytes]]:
-        """Takes the time for the whole fragment, and for its share of the decoding."""
-        assert background, "repair keeps to the budget"
+        """Simulate reading a fragment. This takes the time to read the entire fragment, plus its share of the
+        decoding."""
+        assert background, "repair must send its reads as background work"
         size = self._sizes[chunk_id]
         if not self.on_this_host:
             await self._host.ceiling.wait("in", size, part_of(deadline, BEGIN_SHARE))
@@ -136,7 +143,8 @@ class TimedChunkClient(SimulatedClient):
 
 @contextmanager
 def decoding_without_bytes() -> Iterator[None]:
-    """Let the steward decode stripes of one block in each fragment, and skip the arithmetic."""
+    """Patch the steward's erasure decoding during the context, so that it treats each fragment as one block and skips
+    the arithmetic."""
 
     def fragments_of(stripe: ListedChunk, _content: bytearray, indexes: Sequence[int]) -> dict[int, Fragment]:
         return {index: Fragment(stripe.fragments[index].chunk_id, b"", memoryview(b""), b"") for index in indexes}

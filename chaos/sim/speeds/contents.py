@@ -1,4 +1,7 @@
-"""What the simulated cluster stores. Only the chunks of the lost disk exist; all others are rows that a scan meets."""
+"""The data that the simulated cluster stores for the measurement of repair times.
+
+Only the chunks of the lost disk really exist. All other chunks are only padding rows that a scan has to read.
+"""
 
 import heapq
 from collections.abc import Iterator, Sequence
@@ -15,7 +18,7 @@ from metaraft.rows.schema import CHUNK_ID_BYTES, chunk_key, scheme_bytes, stripe
 
 
 class Sort(NamedTuple):
-    """Chunks of one size, and their share of the replicas and fragments on a disk."""
+    """A class of chunks with one scheme and size, and its share of the replicas and fragments on a disk."""
 
     scheme: Scheme
     size: int
@@ -30,13 +33,17 @@ _COPIES, _CODING = Replicated(3), Coded(4, 2)
 
 REPLICATED = (Sort(_COPIES, 64 * KIB, 0.75), Sort(_COPIES, MIB, 0.18), Sort(_COPIES, 8 * MIB, 0.07))
 CODED = (Sort(_COPIES, 64 * KIB, 0.48), Sort(_CODING, 2 * MIB, 0.19), Sort(_CODING, 8 * MIB, 0.33))
-"""In both mixes, `DISK_FILES` take 14 TB. A coded bucket keeps replicas of its small objects."""
+"""The mix of chunks with erasure coding. Small objects are still replicated, as in a real erasure-coded bucket.
+
+In this mix and in `REPLICATED`, `DISK_FILES` files take 14 TB.
+"""
 
 DISK_FILES = 17_000_000
 
 
 def spread[T](random: Random, hosts: Sequence[Sequence[T]], count: int, first: T | None = None) -> list[T]:
-    """Draw disks on as many hosts as possible. `first` is one of them, and must be on the first host."""
+    """Pick `count` random disks, spread over as many hosts as possible. `first`, if given, is included, and must be on
+    the first host."""
     order = random.sample(hosts, min(count, len(hosts)))
     if first is not None:
         order = [hosts[0], *(host for host in order if host is not hosts[0])]
@@ -48,7 +55,7 @@ def spread[T](random: Random, hosts: Sequence[Sequence[T]], count: int, first: T
 
 
 class PaddedRows(WatchedRows):
-    """Rows among which a scan finds additional chunk rows that take no memory. `scanned` counts the rows of all
+    """In-memory rows whose scans also yield generated chunk rows, which use no memory. `scanned` counts the rows of all
     scans."""
 
     def __init__(self) -> None:
@@ -57,7 +64,7 @@ class PaddedRows(WatchedRows):
         self._padding: dict[bytes, tuple[int, bytes]] = {}
 
     def pad(self, scheme: Scheme, count: int, chunk: Chunk) -> None:
-        """Add copies of a row under evenly spaced ids."""
+        """Make scans yield `count` copies of a chunk row, under evenly spaced chunk ids."""
         prefix = chunk_key(DEFAULT_SPACE, scheme_bytes(scheme), b"")
         self._padding[prefix] = 256**CHUNK_ID_BYTES // count, encode_row(chunk)
 
@@ -82,8 +89,10 @@ class PaddedRows(WatchedRows):
 def fill(
     rows: PaddedRows, hosts: Sequence[Sequence[Daemon]], mix: Sequence[Sort], files: int, random: Random
 ) -> dict[bytes, int]:
-    """Store the chunks that have one of their files on the first disk, and pad the rows as if each disk had as many
-    `files`. Returns the size of each replica and fragment by its id."""
+    """Store the chunks that have a file on the first disk, and pad the rows as if every disk had `files` files.
+
+    Return the size of each replica and fragment by its id.
+    """
     sizes: dict[bytes, int] = {}
 
     def store(sort: Sort, holders: Sequence[Daemon], stripe: bytes = b"") -> bytes:

@@ -1,6 +1,7 @@
-"""Spinning disks, links and processors, with the product's budget for each disk and its ceiling for each host.
+"""Timing models of spinning disks, network links and processors, with the product's own budget for each disk and
+bandwidth limit for each host.
 
-`docs/internals/simulation.md` states the model.
+`docs/internals/simulation.md` describes the model.
 """
 
 import math
@@ -23,27 +24,33 @@ RAFT_S = 0.005
 
 TLS_S_PER_BYTE = 1.4e-9
 HASH_S_PER_BYTE = 0.55e-9
-"""Both measured."""
+"""The CPU time to hash one byte. This value and `TLS_S_PER_BYTE` are measured."""
 
 
 def read_s(size: int) -> float:
-    """A record takes one seek. A file takes another one for its inode."""
+    """Return the time to read a chunk. A record in a pack takes one seek; a separate file takes a second seek for its
+    inode."""
     return SEEK_S * (1 if size <= PACKED_BYTES_MAX else 2) + size / DISK_BYTES_PER_S
 
 
 def write_s(sizes: Sequence[int]) -> float:
-    """A sync takes two seeks, for the data and the journal. All records share one sync, and each file needs two."""
+    """Return the time to write and sync chunks of these sizes.
+
+    A sync takes two seeks, for the data and the file system's journal. All pack records share one sync, and each
+    separate file needs two.
+    """
     files = sum(size > PACKED_BYTES_MAX for size in sizes)
     return 2 * SEEK_S * (2 * files + (files < len(sizes))) + sum(sizes) / DISK_BYTES_PER_S
 
 
 def delete_s(size: int) -> float:
-    """A file takes two seeks. For a record, compaction reads and writes as many other bytes."""
+    """Return the time to delete a chunk. A separate file takes two seeks. For a pack record, compaction reads and
+    writes as many bytes as the record has."""
     return 2 * SEEK_S if size > PACKED_BYTES_MAX else 2 * size / DISK_BYTES_PER_S
 
 
 class Device:
-    """Does one thing at a time, in the order of arrival."""
+    """A simulated disk, link or CPU core that does one piece of work at a time, in order of arrival."""
 
     def __init__(self) -> None:
         self.busy_s = 0.0
@@ -51,7 +58,7 @@ class Device:
         self._free_at = 0.0
 
     def book(self, seconds: float) -> float:
-        """Queue some work, and return the time at which it ends."""
+        """Queue work that takes `seconds`, and return the time at which it will finish."""
         now = trio.current_time()
         self.busy_s += seconds
         self.wait_s_max = max(self.wait_s_max, self._free_at - now)
@@ -63,20 +70,21 @@ class Device:
 
 
 class Members:
-    """The cores of the three members."""
+    """The simulated CPU cores of the three metadata members."""
 
     def __init__(self) -> None:
         self.cores = [Device() for _ in range(3)]
         self.leader = self.cores[0]
 
     def apply(self, seconds: float) -> float:
-        """Queue a command at all members, and return the time at which the leader and one follower have it."""
+        """Queue a command on all members, and return the time at which the leader and one follower have processed
+        it."""
         leader, *followers = (core.book(seconds) for core in self.cores)
         return max(leader, min(followers)) + RAFT_S
 
 
 class Host:
-    """The link of a host, and the core that runs its steward."""
+    """A simulated host: its network link, and the CPU core that runs its steward."""
 
     def __init__(self, link_bytes_per_s: float = LINK_BYTES_PER_S) -> None:
         self.inbound, self.outbound, self.steward = Device(), Device(), Device()
@@ -90,7 +98,8 @@ class Host:
 
 
 class Drive:
-    """A disk with its daemon. The background transfers take the steps of `chunkd.background`, and raise its errors."""
+    """A simulated spinning disk with its chunk daemon. Its background transfers follow the steps of
+    `chunkd.background`, and raise the same errors."""
 
     def __init__(self, host: Host) -> None:
         self.host = host
@@ -99,7 +108,8 @@ class Drive:
 
     @cached_property
     def budget(self) -> Budget:
-        """It needs the clock of the event loop, which does not run yet when a drive is made."""
+        """The disk's budget for background work. It is created on first use, because it needs the clock of a running
+        event loop."""
         return Budget()
 
     async def serve_client(self, seconds: float) -> None:
@@ -134,7 +144,8 @@ class Drive:
         await self.turn([write_s(sizes) + HASH_S_PER_BYTE * sum(sizes)], until)
 
     async def turn(self, calls_s: Sequence[float], until: float = math.inf) -> None:
-        """Call the disk several times in one turn of the budget."""
+        """Wait for the budget to allow background work, and then run disk operations that take the times in
+        `calls_s`."""
         async with self.budget.turn(until):
             for seconds in calls_s:
                 await self.disk.use(seconds)

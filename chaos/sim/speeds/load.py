@@ -1,4 +1,5 @@
-"""Clients that arrive at random times, whether or not the cluster keeps up. No read is served from a cache."""
+"""Simulated client requests that arrive at random times, whether or not the cluster keeps up. No read is served from a
+cache."""
 
 from collections import defaultdict
 from collections.abc import Sequence
@@ -11,16 +12,17 @@ from chaos.sim.speeds.hardware import Drive, Host, Members, delete_s, read_s, wr
 from metaraft.protocol.model import Coded
 
 WRITES_PER_S = 0.04 * DISK_FILES / 86_400
-"""Files that each disk writes and deletes in a second: 20 of 500 million objects are replaced in a day."""
+"""The number of files that each disk writes and deletes per second, if 20 million of 500 million objects are replaced
+each day."""
 
 GETS_PER_PUT = 2
 
 OVERWRITE_S = 0.00065
-"""A member's time for a put and for its garbage (measured)."""
+"""A member's CPU time for one put and for collecting the garbage that it causes (measured)."""
 
 
 class Load:
-    """The clients of some drives, which are grouped by host."""
+    """Generates random GET and PUT requests on the drives in `hosts`, and records their latencies."""
 
     def __init__(self, hosts: Sequence[Sequence[Drive]], mix: Sequence[Sort], members: Members, random: Random) -> None:
         self._hosts = hosts
@@ -41,7 +43,8 @@ class Load:
                 nursery.start_soon(self._get if random.randint(0, GETS_PER_PUT) else self._put, sort, drives, api)
 
     def take_p99_ms(self) -> dict[str, float]:
-        """The 99th percentile of each kind of request since the last call."""
+        """Return the 99th percentile latency of each kind of request since the last call, and reset the
+        measurements."""
         latencies, self._latencies = self._latencies, defaultdict(list)
         return {kind: 1000 * sorted(some)[len(some) * 99 // 100] for kind, some in sorted(latencies.items())}
 
@@ -57,7 +60,8 @@ class Load:
         self._latencies["GET"].append(trio.current_time() - began)
 
     async def _put(self, sort: Sort, drives: Sequence[Drive], api: Host) -> None:
-        """A put waits for all disks but one, and then for its commit. Other disks delete the chunk that it replaces."""
+        """Simulate a PUT, which waits for all its disks but one, and then for its commit. Other disks then delete the
+        chunk that it replaces."""
         began, took_s = trio.current_time(), list[float]()
 
         async def write(drive: Drive) -> None:

@@ -1,1 +1,1 @@
-"""PySyncObj as shipped, for comparison."""
+"""Simulates the unmodified PySyncObj library, without Trilith's guards, for comparison."""

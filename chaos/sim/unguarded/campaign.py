@@ -1,5 +1,7 @@
-"""Runs many seeds of the unguarded library: how many violate an invariant, which one comes first, and how often each is
-violated."""
+"""Runs many seeds against the unmodified PySyncObj library.
+
+It reports how many seeds violate an invariant, which invariant is violated first, and how often each is violated.
+"""
 
 import time
 from collections import Counter
@@ -21,11 +23,12 @@ INVARIANTS = (
 )
 
 MODES = ((False, False), (False, True), (True, False), (True, True))
-"""(crashes are power cuts, the log is compacted)."""
+"""The simulated modes, each as a pair: whether crashes are power cuts, and whether the log is compacted."""
 
 
 class UnguardedTally(msgspec.Struct, frozen=True):
-    """The results of one mode. `unsafe` counts the seeds that violated more than reads and convergence."""
+    """The results of all seeds in one mode. `unsafe` counts the seeds that violated an invariant other than
+    linearizable reads and convergence."""
 
     power: bool
     compacts: bool
@@ -39,7 +42,7 @@ class UnguardedTally(msgspec.Struct, frozen=True):
 
 
 def run(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
-    """Run the seeds in one mode."""
+    """Run the seeds in one mode, and return their combined results."""
     first: Counter[str] = Counter()
     broken: Counter[str] = Counter()
     counts: Counter[str] = Counter()
@@ -57,7 +60,8 @@ def run(seeds: range, *, power: bool, compacts: bool) -> UnguardedTally:
 
 
 def table(tallies: Iterable[UnguardedTally]) -> str:
-    """All modes as a Markdown table: how many seeds violated each invariant, and in how many it was the first."""
+    """Format the results of all modes as a Markdown table: how many seeds violated each invariant, and in how many it
+    was the first violation."""
     found = list(tallies)
     modes = [f"{'power cuts' if t.power else 'kill -9'}, {'with' if t.compacts else 'no'} compaction" for t in found]
     lines = [

@@ -1,18 +1,18 @@
-"""The unguarded library in the simulator: PySyncObj 0.3.17 as shipped, under the same network faults and crashes, in
-virtual time.
+"""Runs the unmodified PySyncObj 0.3.17 in the simulator, in virtual time, under the same network faults and crashes as
+Trilith.
 
-Its class, its messages and its rules are its own. Only its interfaces to the machine are replaced: clock, random
-source, sockets (the simulated network), and the files, which are modelled after what its `FileJournal`, `MetaStorer`
-and `Serializer` do:
-* Journal and dump are never synced. A killed process leaves all of them in the page cache, where the next one finds
-  them. A power cut leaves the journal as it was at some time in the last 30 s, and the dump and the file with term and
-  vote as they were in the last 5 s: by default the kernel writes dirty pages and commits its journal at these
-  intervals. (All pages of a file are of the same time, which is kinder than a kernel is.)
-* The commit index is written once a second, term and vote at once.
+The library's class, messages and rules are unchanged. Only its interfaces to the machine are replaced: the clock, the
+random source, the sockets (by the simulated network), and the files, which are modelled on what its `FileJournal`,
+`MetaStorer` and `Serializer` do:
+* The journal and the dump are never synced. A killed process leaves them in the page cache, where the next process
+  finds them. A power cut leaves the journal as it was at some time in the last 30 s, and the dump and the file with
+  term and vote as they were at some time in the last 5 s. By default, the kernel writes dirty pages and commits its
+  journal at these intervals. (All pages of a file are from the same time, which is more forgiving than a real kernel.)
+* The commit index is written once a second. The term and the vote are written immediately.
 
-The application is a list of numbers. Each is added once, at any member, and the list is read at a member that takes
-itself for the leader: the best that a user can do with the library. Its own loop survives exceptions, and so does this
-one.
+The application is a list of numbers. Each number is added once, at any member, and the list is read at a member that
+believes that it is the leader, which is the best that a user of the library can do. The library's own loop survives
+exceptions, and so does the simulated loop.
 """
 
 import copy
@@ -36,14 +36,14 @@ from chaos.sim.unguarded.library import Dumps, Transport, UnguardedDisk, Unguard
 from cluster.limits import Timings
 
 TICK_S = 0.05
-"""The library's own period."""
+"""The interval between ticks of PySyncObj's event loop, which is the library's default."""
 
 SIZES = (3, 3, 3, 5)
 
 CALM_S, FAULTS_S, REST_S = 1.5, 10.0, 60.0
 
 KINDS = ("pause", "close one way", "close both ways", "partition", "hold back", "slow link", "break connection")
-"""Faults besides crashes: all of the network and of processes, except frames that arrive twice."""
+"""The kinds of faults that are injected besides crashes: all network and process faults, except duplicated frames."""
 
 FAILURES = (
     AssertionError,
@@ -56,11 +56,11 @@ FAILURES = (
     library.pickle.pickle.UnpicklingError,
     struct.error,
 )
-"""Exceptions that the library's loop survives."""
+"""The exceptions that PySyncObj's event loop catches and survives."""
 
 
 class _Transport(Transport):  # type: ignore[misc]
-    """The library's public interface for a network."""
+    """An implementation of PySyncObj's public transport interface on the simulated network."""
 
     def __init__(self, process: "UnguardedProcess") -> None:
         super().__init__(None, None, [])
@@ -71,7 +71,7 @@ class _Transport(Transport):  # type: ignore[misc]
 
 
 class _List(library.SyncObj):  # type: ignore[misc]
-    """The library as a user would use it: a replicated list."""
+    """A replicated list of numbers, written the way a user of PySyncObj would write it."""
 
     def __init__(self, process: "UnguardedProcess", conf: SyncObjConf) -> None:
         self.connections = _Transport(process)
@@ -82,13 +82,13 @@ class _List(library.SyncObj):  # type: ignore[misc]
 
     @library.replicated  # type: ignore[untyped-decorator]
     def put(self, value: int) -> None:
-        """Append a number."""
+        """Append a number to the replicated list."""
         self.process.cluster.checker.applied(self.process.member.slot, self.values, value)
         self.values = (*self.values, value)
 
 
 class UnguardedProcess(HostedProcess):
-    """One process of a member."""
+    """A simulated member process that runs the unmodified PySyncObj library."""
 
     member: "UnguardedMember"
     cluster: "UnguardedCluster"
@@ -110,7 +110,8 @@ class UnguardedProcess(HostedProcess):
             SyncObjConf(
                 autoTick=False,
                 journalFile=self.journal,
-                fullDumpFile=__file__ if member.disk.dump.content else None,  # only its existence is checked
+                # The library only checks that this file exists.
+                fullDumpFile=__file__ if member.disk.dump.content else None,
                 useFork=False,
                 raftMinTimeout=timings.election_timeout_min_s,
                 raftMaxTimeout=timings.election_timeout_max_s,
@@ -122,12 +123,12 @@ class UnguardedProcess(HostedProcess):
 
     @property
     def leads(self) -> bool:
-        """Whether it takes itself for the leader."""
+        """Whether this member believes that it is the leader."""
         return bool(self.list._isLeader())
 
     @property
     def leader(self) -> int | None:
-        """The slot that it follows."""
+        """The slot of the leader that this member follows, or None if it knows no leader."""
         node = self.list._getLeader()
         return None if node is None else node.id
 
@@ -145,17 +146,17 @@ class UnguardedProcess(HostedProcess):
         (transport._onNodeConnected if connected else transport._onNodeDisconnected)(Node(slot))
 
     def send(self, slot: int, message: Any) -> bool:
-        """Send a message; False if there is no connection."""
+        """Send a message to a member. Return False if there is no connection or the message was dropped."""
         channel = self.channels.get(slot)
         if channel is None:
             return False
-        frame = copy.deepcopy(message)  # the library's transport pickles it
+        frame = copy.deepcopy(message)  # copied because the library's real transport pickles the message
         self.world.trace(self.member.name, "to S{}: {}", slot, message)
         to, size = self.cluster.members[slot], len(repr(frame))
         return self.network.send(channel.outgoing, size, to.deliver, UnguardedProcess.receive, self.member.slot, frame)
 
     def receive(self, sender: int, frame: Any) -> None:
-        """A message has arrived: run the library's loop."""
+        """Queue a received message, and schedule a run of the library's loop."""
         self._inbox.append((sender, frame))
         self.wake()
 
@@ -183,8 +184,8 @@ class UnguardedProcess(HostedProcess):
         try:
             what(*arguments)
         except FAILURES as error:
-            self.cluster.count("exceptions in its loop")
-            self.world.trace(self.member.name, "survives {}", repr(error))
+            self.cluster.count("exceptions in the library's loop")
+            self.world.trace(self.member.name, "survives the exception {}", repr(error))
 
     def _check(self) -> None:
         checker, log, slot = self.cluster.checker, self.journal.all(), self.member.slot
@@ -198,7 +199,7 @@ class UnguardedProcess(HostedProcess):
 
 
 class UnguardedMember(Machine[UnguardedProcess]):
-    """The machine of one member."""
+    """The simulated machine of one member that runs the unmodified PySyncObj library."""
 
     def __init__(self, cluster: "UnguardedCluster", slot: int) -> None:
         super().__init__(cluster.world, slot)
@@ -206,7 +207,7 @@ class UnguardedMember(Machine[UnguardedProcess]):
         self.disk = UnguardedDisk()
 
     def start(self) -> None:
-        """Start a process on what the disk kept, unless one runs."""
+        """Start a process from the contents of the disk, unless one is already running."""
         if self.process is None:
             self.last_pid += 1
             self.process = UnguardedProcess(self, self.last_pid)
@@ -216,7 +217,7 @@ class UnguardedMember(Machine[UnguardedProcess]):
         """Kill the process, or cut the power of the machine."""
         process, self.process = self.process, None
         self.paused = False
-        self.world.trace(self.name, "dies{}", " by a power cut" * power_cut)
+        self.world.trace(self.name, "dies{}", " in a power cut" * power_cut)
         if process is not None:
             process.disconnect(power_cut=power_cut)
         if power_cut:
@@ -224,7 +225,7 @@ class UnguardedMember(Machine[UnguardedProcess]):
 
 
 class _UnguardedFaults(Faults):
-    """Injects only these kinds of faults, and crashes of one kind."""
+    """Injects only the faults in `KINDS`, plus crashes that are either all power cuts or all `kill -9`."""
 
     def __init__(self, cluster: "UnguardedCluster") -> None:
         super().__init__(cluster)  # type: ignore[arg-type]
@@ -238,7 +239,8 @@ class _UnguardedFaults(Faults):
 
 
 class UnguardedCluster:
-    """Members that run the unguarded library, and their clients. `power`: crashes are power cuts, otherwise kill -9."""
+    """A simulated cluster of unmodified PySyncObj members, with its clients. Crashes are power cuts if `power` is set,
+    and `kill -9` otherwise."""
 
     def __init__(self, world: World, *, power: bool, compacts: bool) -> None:
         self.world, self.power, self.compacts = world, power, compacts
@@ -261,12 +263,13 @@ class UnguardedCluster:
         self.counts[what] += 1
 
     def leading(self) -> int | None:
-        """The slot of the leader with the newest term, if there is one."""
+        """Return the slot of the leader with the newest term, or None if no member is a leader."""
         led = [(m.process.term, m.slot) for m in self.members.values() if m.process is not None and m.process.leads]
         return max(led)[1] if led else None
 
     def _use(self) -> None:
-        """Add a number at some member, or read at one that takes itself for the leader."""
+        """Run one client operation, and schedule the next: add a number at a random member, or read at a member that
+        believes that it is the leader."""
         draw = self.world.random
         process = self.members[draw.choice(self.slots)].process
         if process is not None and not process.member.paused:
@@ -291,7 +294,7 @@ class UnguardedCluster:
         process.wake()
 
     def heal_and_check(self) -> None:
-        """End all faults, let the cluster converge, and check its final state."""
+        """Undo all faults, let the cluster converge, and check its final state."""
         self.network.open_all()
         for link in self.network.links.values():
             link.reset()
@@ -304,7 +307,9 @@ class UnguardedCluster:
         while self.world.now < end and not self._converged():
             self.world.run(0.5)
         if not self._converged():
-            self.checker.violated("convergence", "{} s after the last fault members differ or have no leader", REST_S)
+            self.checker.violated(
+                "convergence", "the members still differ or have no leader {} s after the last fault", REST_S
+            )
         self.checker.end([member.process.list.values for member in self.members.values() if member.process is not None])
 
     def _converged(self) -> bool:
@@ -317,7 +322,8 @@ class UnguardedCluster:
 
 
 class UnguardedOutcome(msgspec.Struct, frozen=True):
-    """The result of a seed: the violated invariants, in the order in which they were found."""
+    """The result of one seed with the unmodified library. `broken` has the violated invariants, in the order in which
+    they were found."""
 
     seed: int
     virtual_s: float
@@ -326,8 +332,8 @@ class UnguardedOutcome(msgspec.Struct, frozen=True):
 
 
 def simulate(seed: int, *, power: bool, compacts: bool, transcript: Transcript | None = None) -> UnguardedOutcome:
-    """Run one seed."""
-    logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)  # it logs the exceptions that it survives
+    """Run one seed against the unmodified PySyncObj library, and return its outcome."""
+    logging.getLogger("pysyncobj").setLevel(logging.CRITICAL + 1)  # the library logs every exception that it survives
     world = World(seed, transcript or Transcript())
     cluster = UnguardedCluster(world, power=power, compacts=compacts)
     faults = _UnguardedFaults(cluster)

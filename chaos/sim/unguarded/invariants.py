@@ -1,12 +1,13 @@
-"""Invariants of a cluster of the unguarded library: those of `chaos.sim.oracle.invariants`, as far as it promises them.
+"""The invariants for a cluster of the unmodified PySyncObj library. They are the invariants of
+`chaos.sim.oracle.invariants`, as far as the library promises them.
 
-Unlike there a violation does not end the history: each invariant is reported once, so that one does not hide another.
+Here a violation does not stop the run. Each invariant is reported once, so that one violation does not hide another.
 
-* Election safety, log matching, leader completeness, state machine safety: as in the Raft paper, figure 3.
-* Each acknowledged command is in every member's state in the end, and there once (no client sends a command twice).
-* A read at a member that takes itself for the leader returns everything that had been acknowledged, or read, before it
-  began. (At other members it need not: the library answers from the local state.)
-* After the last fault all members come to follow one leader and have the same state.
+* Election safety, log matching, leader completeness and state machine safety, as in figure 3 of the Raft paper.
+* In the end, each acknowledged command is in every member's state exactly once (no client sends a command twice).
+* A read at a member that believes that it is the leader returns everything that was acknowledged or read before the
+  read began. Reads at other members need not, because the library answers from the local state.
+* After the last fault, all members eventually follow one leader and have the same state.
 """
 
 from collections.abc import Sequence
@@ -14,11 +15,12 @@ from collections.abc import Sequence
 from chaos.sim.cluster.world import World
 
 type Entry = tuple[bytes, int, int]
-"""An entry of the library: command, index, term."""
+"""A PySyncObj log entry: command, index and term."""
 
 
 class UnguardedChecker:
-    """What is known of all members. `broken` has the violated invariants in the order in which they were found."""
+    """Checks the Raft invariants across all PySyncObj members. `broken` has the violated invariants, in the order in
+    which they were found."""
 
     def __init__(self, world: World) -> None:
         self.broken: dict[str, str] = {}
@@ -30,28 +32,31 @@ class UnguardedChecker:
         self._committed: dict[int, tuple[Entry, int]] = {}
 
     def violated(self, invariant: str, how: str, *arguments: object) -> None:
-        """Report a violation, unless the invariant was violated before."""
+        """Record a violation, unless the same invariant was violated before."""
         if invariant not in self.broken:
             self.broken[invariant] = how.format(*arguments)
             self._world.trace("!!", "{}: {}", invariant, self.broken[invariant])
 
     def added(self, entry: Entry, prev: Entry | None) -> None:
-        """A member added an entry to its log."""
+        """Check log matching for an entry that a member has added to its log."""
         command, index, term = entry
         found = command, prev[2] if prev is not None else None
         known = self._entries.setdefault((index, term), found)
         if known[0] != command or (None not in (known[1], found[1]) and known[1] != found[1]):
-            self.violated("log matching", "entry {} of term {} differs between members", index, term)
+            self.violated("log matching", "log entry {} of term {} differs between members", index, term)
 
     def committed(self, slot: int, entry: Entry, term: int) -> None:
-        """A member in that term considers an entry committed."""
+        """Check that an entry that a member considers committed equals the entry that other members committed at that
+        index."""
         known, _ = self._committed.setdefault(entry[1], (entry, term))
         if known != entry:
-            how = "S{} has an entry of term {} committed at {}, another member one of term {}"
+            how = (
+                "S{} committed an entry of term {} at index {}, but another member committed an entry of term {} there"
+            )
             self.violated("state machine safety", how, slot, entry[2], entry[1], known[2])
 
     def led(self, slot: int, pid: int, term: int, log: Sequence[Entry]) -> None:
-        """A member leads."""
+        """Check election safety and leader completeness for a member that is the leader of `term`."""
         known = self._leaders.get(term)
         if known is None:
             self._leaders[term] = slot, pid
@@ -64,22 +69,33 @@ class UnguardedChecker:
         first = min(terms, default=1)
         for index, (entry, by) in self._committed.items():
             if by < term and index >= first and terms.get(index) != entry[2]:
-                self.violated("leader completeness", "S{} leads term {} without the entry {}", slot, term, index)
+                self.violated(
+                    "leader completeness",
+                    "S{} became the leader of term {} although it lacks the committed entry {}",
+                    slot,
+                    term,
+                    index,
+                )
 
     def applied(self, slot: int, values: Sequence[int], value: int) -> None:
-        """A member applies a command."""
+        """Check that a member does not apply the same command twice."""
         if value in values:
-            self.violated("applied once", "S{} applies {} twice", slot, value)
+            self.violated("applied once", "S{} applied the command {} twice", slot, value)
 
     def read(self, slot: int, values: Sequence[int]) -> None:
-        """A read at a leader, which began and ended now."""
+        """Check that an instantaneous read at a leader returns every value that was acknowledged or read before."""
         missing = (self.acknowledged | self._seen).difference(values)
         if missing:
-            self.violated("linearizable reads", "S{} leads, and a read there does not return {}", slot, min(missing))
+            self.violated(
+                "linearizable reads",
+                "a read at leader S{} does not return the value {}, which was already acknowledged or read",
+                slot,
+                min(missing),
+            )
         self._seen.update(values)
 
     def end(self, states: Sequence[Sequence[int]]) -> None:
-        """Check the final states of all members."""
+        """Check that the final state of every member contains all acknowledged commands."""
         for state in states:
             lost = self.acknowledged.difference(state)
             if lost:

@@ -1,6 +1,6 @@
-"""The unguarded library without the machine: its clock and sockets are replaced, and its files are modelled.
+"""Loads the unmodified PySyncObj library with a simulated clock, simulated sockets and modelled files.
 
-`library` is a private copy of `pysyncobj.syncobj`, as shipped except for these interfaces. Source: pysyncobj 0.3.17,
+`library` is a private copy of `pysyncobj.syncobj`, unchanged except for these interfaces. Source: pysyncobj 0.3.17,
 `journal.py` and `serializer.py`.
 """
 
@@ -14,26 +14,28 @@ from chaos.sim.unguarded.invariants import Entry, UnguardedChecker
 from metaraft.raft.pysyncobj_adapter import private_copy
 
 WRITEBACK_S, COMMIT_S = 30.0, 5.0
-"""How old the content may be that a power cut leaves of a file: of dirty pages, and of a file replaced by a rename."""
+"""How far a power cut can set a file back: for a file with dirty pages, and for a file that was replaced by a
+rename."""
 
 READING_S = 1e-4
-"""How much the clock advances at each reading: a leader that waits for a dump spins for a whole period."""
+"""How much the library's clock advances each time it is read. It must advance, because a leader that waits for a dump
+spins for an entire period."""
 
 
 class Clock:
-    """The library's clock: the world's, which also advances while a tick runs."""
+    """The clock that PySyncObj sees. It follows the simulation's clock, and also advances while a tick runs."""
 
     now = 0.0
 
     def __call__(self) -> float:
-        """The time, which is never the same twice."""
+        """Return the current time, which is slightly later on every call."""
         self.now += READING_S
         return self.now
 
 
 class _NoPoller:
     def poll(self, _: float) -> None:
-        """What has come is read before the tick."""
+        """Do nothing, because received messages are delivered before each tick."""
 
 
 class _NoResolver:
@@ -62,7 +64,7 @@ Transport: Any = importlib.import_module("pysyncobj.transport").Transport
 
 
 class File[T]:
-    """A file that is written and never synced."""
+    """A simulated file that is written but never synced, so that a power cut can set it back."""
 
     def __init__(self, content: T, age_s: float) -> None:
         self.content = content
@@ -74,14 +76,14 @@ class File[T]:
         self._versions.append((now, content))
 
     def lose(self, now: float, source: random.Random) -> None:
-        """A power cut: the file is as it was at some time before."""
+        """Simulate a power cut by reverting the file to its content at a random recent time."""
         moment = now - self._age_s * source.random()
         self.content = next(content for at, content in reversed(self._versions) if at <= moment or at == 0.0)
         self._versions = [(0.0, self.content)]
 
 
 class UnguardedDisk:
-    """The files, which outlive a process."""
+    """The files of a PySyncObj member, which outlive its processes."""
 
     def __init__(self) -> None:
         self.log: File[tuple[Entry, ...]] = File((), WRITEBACK_S)
@@ -89,13 +91,13 @@ class UnguardedDisk:
         self.dump: File[bytes | None] = File(None, COMMIT_S)
 
     def lose(self, now: float, source: random.Random) -> None:
-        """A power cut."""
+        """Simulate a power cut by reverting each file to a random recent state."""
         for file in (self.log, self.meta, self.dump):
             file.lose(now, source)
 
 
 class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
-    """The library's journal in memory, with the effects that `FileJournal` has on its two files."""
+    """PySyncObj's in-memory journal, extended to write the two simulated files as its `FileJournal` would."""
 
     def __init__(self, disk: UnguardedDisk, checker: UnguardedChecker, world: World) -> None:
         super().__init__()
@@ -105,7 +107,7 @@ class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
         self._term, self._voted_for, self._commit = disk.meta.content
 
     def all(self) -> list[Entry]:
-        """The whole log."""
+        """Return all entries of the log."""
         return [self[place] for place in range(len(self))]
 
     def add(self, command: bytes, idx: int, term: int) -> None:
@@ -152,7 +154,7 @@ class UnguardedJournal(MemoryJournal):  # type: ignore[misc]
 
 
 class Dumps(Serializer):  # type: ignore[misc]
-    """The library's serializer, whose dump file is on the simulated disk."""
+    """PySyncObj's serializer, with its dump file on the simulated disk."""
 
     def __init__(self, disk: UnguardedDisk, now: Callable[[], float]) -> None:
         super().__init__(None, 1 << 16, False, None, None, None)

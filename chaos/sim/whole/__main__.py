@@ -1,7 +1,7 @@
-"""`python -P -m chaos.sim.whole`: reads a `Request` from each line of its input, and prints each `Result`.
+"""`python -P -m chaos.sim.whole` reads a `Request` from each line of its input, and prints each `Result`.
 
-The machine must replace parts of the standard library before trio and the product are imported, so this is a program
-of its own. It imports everything once, and runs each seed in a fork.
+It is a separate program because the simulated machine must replace parts of the standard library before trio and the
+product are imported. It imports everything once, and runs each seed in a forked process.
 """
 
 import ctypes
@@ -22,7 +22,8 @@ import msgspec
 from chaos.sim.machine import files, sockets, threads
 
 CPU_S_MAX, REAL_S_MAX = 300, 7200
-"""A seed that takes longer is in an endless loop, or in a call that really blocks."""
+"""The limits on the CPU time and the real time of one seed. A seed that takes longer is in an endless loop, or in a
+call that really blocks."""
 
 _flock, _poll, _set_handler = fcntl.flock, select.poll, signal.signal
 
@@ -30,7 +31,8 @@ _flock, _poll, _set_handler = fcntl.flock, select.poll, signal.signal
 def main() -> None:
     requests = sys.stdin
     faulthandler.enable()
-    for number in (signal.SIGTERM, signal.SIGHUP):  # so that the folder of a seed is removed
+    # Exit through KeyboardInterrupt, so that the seed's directory is removed.
+    for number in (signal.SIGTERM, signal.SIGHUP):
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, signal.default_int_handler)
     threads.install()
@@ -57,16 +59,18 @@ def main() -> None:
                 run_and_exit(request, folder)
             posix.close(running)
             code = _wait_for(child, ended)
-        if code:  # also after a kill, because the kernel kills a product that leaks memory
-            killed = f"was killed, by another program or after {CPU_S_MAX} s of CPU"
-            how = killed if code == -signal.SIGKILL else f"ended with code {code}"
+        if code:  # a kill is a failure too, because the kernel kills a process that leaks memory
+            killed = f"was killed by another program, or for exceeding {CPU_S_MAX} s of CPU time"
+            how = killed if code == -signal.SIGKILL else f"exited with code {code}"
             Result(request.seed, broken=f"crash: the simulator {how}").print()
-    posix._exit(0)  # freeing all modules would take half a second
+    posix._exit(0)  # skips the teardown of all modules, which would take half a second
 
 
 def _wait_for(child: int, ended: int) -> int:
-    """The exit code of a seed, whose end closes the pipe `ended`. Kills the seed and raises KeyboardInterrupt at a
-    signal, and if nobody reads the results any more."""
+    """Wait for the process of a seed, which closes the pipe `ended` when it exits, and return its exit code.
+
+    On a signal, or if nobody reads the results any more, kill the process and raise KeyboardInterrupt.
+    """
     poll = _poll()
     for descriptor in (ended, 1):
         poll.register(descriptor, 0)
@@ -75,17 +79,21 @@ def _wait_for(child: int, ended: int) -> int:
             raise KeyboardInterrupt
     finally:
         posix.close(ended)
-        posix.kill(child, signal.SIGKILL)  # it changes no exit code
+        posix.kill(child, signal.SIGKILL)  # does not change the exit code if the process has already exited
         status = posix.waitpid(child, 0)[1]
     return posix.waitstatus_to_exitcode(status)
 
 
 @contextmanager
 def _folder_of(seed: int, lock_flags: int = 0) -> Iterator[Path]:
-    """Paths get into messages, files and hashes, so a seed always has the same folder. A second run waits for it."""
+    """Lock and yield the empty working directory of a seed, and remove it afterwards.
+
+    A seed always uses the same path, because paths end up in messages, files and hashes. A second run of the same seed
+    waits for the lock.
+    """
     from cluster.disk import is_named
 
-    folder = Path(f"/dev/shm/trilith-seed-{seed}")  # noqa: S108 - its owner is checked
+    folder = Path(f"/dev/shm/trilith-seed-{seed}")  # noqa: S108 - the directory's owner is checked below
     while True:
         folder.mkdir(mode=0o700, exist_ok=True)
         lock = posix.open(folder, posix.O_DIRECTORY | posix.O_NOFOLLOW)
@@ -100,7 +108,7 @@ def _folder_of(seed: int, lock_flags: int = 0) -> Iterator[Path]:
             break
         posix.close(lock)
     try:
-        for left in folder.iterdir():  # by a run that was killed
+        for left in folder.iterdir():  # files left by a run that was killed
             shutil.rmtree(left)
         yield folder
     finally:
@@ -109,7 +117,7 @@ def _folder_of(seed: int, lock_flags: int = 0) -> Iterator[Path]:
 
 
 def _remove_abandoned_folders() -> None:
-    """Free the memory of the seeds of runs that were killed."""
+    """Remove the seed directories that killed runs have left in /dev/shm, to free their memory."""
     for name in posix.listdir("/dev/shm"):  # noqa: S108 - `_folder_of` checks the owner
         if (seed := name.removeprefix("trilith-seed-")) != name and seed.isdecimal():
             with suppress(OSError), _folder_of(int(seed), fcntl.LOCK_NB):
@@ -117,18 +125,19 @@ def _remove_abandoned_folders() -> None:
 
 
 def _limit_process() -> None:
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # only the parent ends a seed early
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):  # only the parent process may stop a seed early
         _set_handler(number, signal.SIG_IGN)
-    ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)  # `end_with_parent` would call the simulated system
+    # PR_SET_PDEATHSIG; `end_with_parent` would use the simulated calls.
+    ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)
     resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX + 1))
     faulthandler.register(signal.SIGXCPU)
     faulthandler.dump_traceback_later(REAL_S_MAX, exit=True)
     ctypes.CDLL(None).prctl(78, 1, 4096, 0, 0)  # PR_FUTEX_HASH: the default is too small for a thousand waiting threads
-    with suppress(OSError):  # a switch is cheapest on one core, and if the woken thread does not preempt the other
+    with suppress(OSError):  # thread switches are cheapest on one core and without preemption
         posix.sched_setaffinity(0, {ctypes.CDLL(None).sched_getcpu()})
         posix.sched_setscheduler(0, posix.SCHED_BATCH, posix.sched_param(0))
 
 
 if __name__ == "__main__":
-    with suppress(KeyboardInterrupt):  # the command that has started this program reports it
+    with suppress(KeyboardInterrupt):  # the parent command reports the interruption
         main()

@@ -1,4 +1,4 @@
-"""The hosts of a seed. Each runs the command that a user would type, and runs it again when it ends."""
+"""The simulated hosts of a seed. Each runs the command that a user would type, and runs it again whenever it exits."""
 
 import subprocess
 import sys
@@ -49,12 +49,13 @@ _SLOW_RAFT = {
     "election_timeout_max_s": 1.5,
     "leader_fallback_s": 1.5,
 }
-"""Most seeds have these timings, because heartbeats are a large part of a seed's cost."""
+"""Slower Raft timings, which most seeds use because heartbeats are a large part of a seed's CPU cost."""
 
 
 @dataclass(eq=False)
 class Server:
-    """A host with its drives. `memory` is its /run. A host `is_damaged` once a fault has destroyed some of its data."""
+    """A simulated host with its drives. `memory` is its /run directory. `is_damaged` is set once a fault has destroyed
+    some of its data."""
 
     host: Host
     drives: list[Drive]
@@ -70,7 +71,7 @@ class Server:
         return [one for one in WORLD.processes.values() if one.host is self.host and one.code is None]
 
     def type(self, *words: object, **options: Any) -> Program:
-        """Start `trilith WORDS`."""
+        """Start the command `trilith WORDS` on this host, without waiting for it."""
         return Program([sys.executable, "-m", "api.cli.main", *words], host=self.host, **options)
 
     def run(self, *words: object) -> tuple[int, bytes]:
@@ -79,7 +80,10 @@ class Server:
         return program.wait(), program.communicate()[0]
 
     def keep_running(self) -> None:
-        """As a container engine does, this ends all processes with the main one."""
+        """Run the server's command, and restart it whenever it exits.
+
+        Like a container engine, this kills all other processes of the host when the main process exits.
+        """
         names = ("MINIO_ROOT_USER", "MINIO_ROOT_PASSWORD") if self.command[0] == "server" else ROOT_VARIABLES
         while self.command:
             if self.host.is_on:
@@ -89,7 +93,8 @@ class Server:
             WORLD.sleep(RESTART_S)
 
     def use_real_periods(self) -> None:
-        """Undo the short days and the short horizon from the next start on. With them a cluster is never idle."""
+        """Restore the default `lifecycle_day_s` and `horizon_s` from the next start on. With the shortened values, a
+        cluster is never idle."""
         config, real = load(file := self.folder / FILE_NAME), Timings()
         timings = changed(config.timings, horizon_s=real.horizon_s, lifecycle_day_s=real.lifecycle_day_s)
         write_file(file, dump(changed(config, timings=timings)).encode())
@@ -100,7 +105,8 @@ class Server:
 
 
 class Cluster:
-    """A `ClientSite`. The seed chooses the speed of drives and links, and some settings."""
+    """The simulated cluster of one seed, which implements `ClientSite`. The seed picks the speed of drives and links,
+    and some settings."""
 
     def __init__(self, seed: int, layout: str, transcript: Transcript) -> None:
         self.seed, self.layout, self.transcript = seed, layout, transcript
@@ -108,7 +114,7 @@ class Cluster:
         NETWORK.delay_s, NETWORK.window_bytes = rng.choice((1e-4, 5e-4, 3e-3)), rng.choice((128 * KIB, MIB))
         self._sync_s = rng.choice((3e-4, 2e-3, 1e-2))
         self._limits = {"part_bytes_min": PART_BYTES}
-        if rng.random() < 0.5:  # a member that was away then needs a snapshot
+        if rng.random() < 0.5:  # a small journal, so that a member that was down needs a snapshot
             self._limits |= {"journal_segment_bytes": 64 * KIB, "journal_tail_bytes": 16 * KIB}
         self._timings = _TIMINGS | (_SLOW_RAFT if rng.random() < 0.7 and layout != ONE_FOLDER else {})
         self._timings |= {"horizon_s": 4.0, "renew_s": 1.0}
@@ -128,9 +134,9 @@ class Cluster:
         return mount(Drive(folder, attic, host, 1e-6 if name == "run" else self._sync_s))
 
     def start(self, *, drives: int | None = None) -> None:
-        """Start all servers. A single one may begin with only some of its `drives`."""
+        """Start all servers. With `drives`, a single server starts with only that many of its drives."""
         replace(create, dump=self._with_settings)
-        if WORLD.random.random() < 0.5:  # otherwise only large disks save their table, and seldom
+        if WORLD.random.random() < 0.5:  # by default, only large disks save their pack table, and rarely
             replace(packs, SAVE_CHANGES_MIN=5)
             replace(upkeep, UPKEEP_S=3.0, GRACE_S=0.0)
         (secret := Path("tmp", "secret").absolute()).write_text(32 * "s")
@@ -143,7 +149,7 @@ class Cluster:
                 server.command += ["--s3-listen=0.0.0.0", "--admin-listen=0.0.0.0", "--insecure-listen"]
                 server.command += [f"--disk={folder}/disk" for folder in folders]
             WORLD.start_thread(server.keep_running)
-        NETWORK.hosts[WORLD.process.host.address] = WORLD.process.host  # the clients have a webhook
+        NETWORK.hosts[WORLD.process.host.address] = WORLD.process.host  # makes the clients' webhook reachable
         WORLD.on_end.append(self._check_exit)
         NETWORK.probe()
 
@@ -152,15 +158,18 @@ class Cluster:
         return dump(changed(config, limits=limits, timings=timings))
 
     def _check_exit(self, process: Process) -> None:
-        """A role may fail only because of its drive, or because a fault has killed its fork."""
+        """Check an exited process: a node may fail only because of its drive, or because a fault has killed a process
+        that it forked."""
         if process.code and process.host.is_on:
-            self.transcript.note(f"ends with {process.code}", process)
+            self.transcript.note(f"exits with code {process.code}", process)
         is_excused = process.had_fault or any(one.is_damaged for one in self.servers if one.host is process.host)
         if "--node" in process.name and process.code in (RoleExit.INTERNAL, RoleExit.DISK) and not is_excused:
-            self.transcript.end(f"exit: {name_of(process)} has ended with code {process.code}")
+            self.transcript.end(
+                f"exit: {name_of(process)} exited with code {process.code} although no fault affected it"
+            )
 
     async def status(self, api: int = 0) -> dict[str, Any]:
-        """The status that an API process reports. Without a response its state is `silent`."""
+        """Return the status that an API process reports. If it does not respond, the state is `silent`."""
         connection = Connection(self.access(operator=True, api=api), timeout_s=10)
         try:
             if (response := await connection.request("GET", "/status")).status == 200:
@@ -171,7 +180,7 @@ class Cluster:
         finally:
             connection.close_nowait()
 
-    # ---- for clients
+    # ---- the ClientSite interface
 
     def access(self, *, operator: bool = False, api: int = 0) -> Access:
         return Access(f"http://{self.servers[api % len(self.servers)].host.address}:{9000 + operator}", *_KEY)
@@ -194,7 +203,8 @@ class Cluster:
 
 
 class _Metadata:
-    """Makes each call in a process on a server, because only there are the sockets and keys."""
+    """A metadata client that makes each call from a new process on a server, because the sockets and keys exist only
+    there."""
 
     def __init__(self, server: Server) -> None:
         self._server = server

@@ -1,4 +1,7 @@
-"""Copies of the weak drives, which a fault later puts in their place: an older state, or a fork of the cluster."""
+"""Creates a fork of the cluster by running a copy of its drives.
+
+A fault later swaps the forked contents into the weak drives, which are the drives that are allowed to lose data.
+"""
 
 import signal
 from collections.abc import Sequence
@@ -12,14 +15,17 @@ from chaos.sim.whole.cluster import Cluster, Server
 from chaos.sim.whole.transcript import name_of
 
 START_S_MAX = 60.0
-"""How long the fork may take to accept a command."""
+"""How long the forked cluster may take to accept a command."""
 
-_AHEAD_S = 600.0  # so that the fork seems to have run after the original
+_AHEAD_S = 600.0  # the fork's clock offset, so that it seems to have run after the original
 
 
 def run_fork(cluster: Cluster, weak: Sequence[Drive], rng: Random) -> dict[Drive, Path]:
-    """Let a copy of all drives run in the place of the cluster, then start the original again. The copy starts several
-    times, so that its term is higher. Returns what the copy has left on the weak drives."""
+    """Run a copy of all drives instead of the cluster, and then start the original again. Return the fork's contents of
+    the `weak` drives.
+
+    The copy is started several times, so that its Raft term is higher than the original's.
+    """
     servers = cluster.servers
     _stop(servers, rng)
     originals = {drive: drive.exchange(drive.copy()) for server in servers for drive in server.drives}
@@ -42,7 +48,7 @@ def _start(servers: Sequence[Server], offset_s: float) -> None:
 
 
 def _stop(servers: Sequence[Server], rng: Random) -> None:
-    """Either in order, or by a power cut."""
+    """Stop all servers, randomly either with a clean shutdown or with a power cut."""
     is_clean = rng.random() < 0.5
     for server in servers:
         for supervisor in [one for one in server.processes() if is_clean and name_of(one) in ("server", "up")]:
@@ -55,5 +61,7 @@ def _insist(cluster: Cluster, *words: str) -> None:
     until = WORLD.now + START_S_MAX
     while (done := cluster.servers[0].run(*words, "--dir", cluster.directory))[0]:
         if WORLD.now > until:
-            cluster.transcript.end(f"start: a copy of all drives does not work: {done[1].decode()[-600:]}")
+            cluster.transcript.end(
+                f"start: the cluster does not work from a copy of all its drives: {done[1].decode()[-600:]}"
+            )
         WORLD.sleep(2)

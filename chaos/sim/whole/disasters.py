@@ -1,4 +1,5 @@
-"""The last act of some seeds: a healthy cluster is lost, and an operator follows the manual on its first host."""
+"""Disasters with which some seeds finish: a healthy cluster is lost, and an operator follows the manual on its first
+host."""
 
 import os
 import re
@@ -12,14 +13,15 @@ from chaos.sim.whole.kept_objects import BUCKET
 from cluster.exit_codes import CommandExit
 
 MIRROR_S = 2.0
-"""Twice the time by which a mirror may be behind."""
+"""How long to wait for the metadata mirrors to catch up. It is twice the time by which a mirror may lag."""
 
 START_S = 5.0
 """The time that a server gets to repair itself and to elect its leader."""
 
 
 def backup(cluster: Cluster) -> None:
-    """The power fails as soon as a full backup is called good, and only the drive of that backup is left."""
+    """Cut the power as soon as a full backup is reported as successful, erase all other drives, and restore the cluster
+    from the backup."""
     server = cluster.servers[0]
     drive, key = cluster.new_drive(server.host, "usb"), _save_key(cluster)
     saved = drive.folder / "saved"
@@ -34,21 +36,26 @@ def backup(cluster: Cluster) -> None:
 
 
 def _use_and_mend(cluster: Cluster, saved: Path) -> None:
-    """Deleted objects return from the backup. Then a bit flips in one of its files, and a second run replaces it."""
+    """Restore deleted objects from the backup. Then flip a bit in one of its files, and run the backup again to repair
+    the file."""
     own = f"--dir={cluster.directory}"
     _type(cluster, "rm", "--recursive", f"{BUCKET}/1", own)
     _type(cluster, "backup", "get", saved, BUCKET, "--into", BUCKET, own)
     files = sorted(file for file in saved.glob("*/**/*") if file.is_file() and file.stat().st_size)
     with (rotten := WORLD.random.choice(files)).open("r+b") as opened:
         at = WORLD.random.randrange(rotten.stat().st_size)
-        cluster.transcript.note(f"a bit flips in {rotten} at {at}")
+        cluster.transcript.note(f"a bit flips in {rotten} at offset {at}")
         os.pwrite(opened.fileno(), bytes([os.pread(opened.fileno(), 1, at)[0] ^ 1]), at)
         os.fsync(opened.fileno())
     _type(cluster, "backup", "add", saved, "--full", "--read", "--keep=1", own)
 
 
 def recovery(cluster: Cluster) -> None:
-    """Two of three hosts are lost. A single host loses the folders of all members, so that its mirrors are left."""
+    """Destroy the quorum, and run `trilith recover`.
+
+    A cluster of three hosts loses two of them. A single host loses the folders of all members, so that only its mirrors
+    remain.
+    """
     server = cluster.servers[0]
     WORLD.sleep(MIRROR_S)
     members = [one for drive in server.drives for one in drive.folder.glob("meta-*/") if len(cluster.servers) == 1]
@@ -59,8 +66,9 @@ def recovery(cluster: Cluster) -> None:
     _type(cluster, "recover", server.folder, "--yes", expected=expected)
 
 
-def mending(cluster: Cluster) -> None:
-    """A bit flips in the database or in the journal of the only member, and the server is started again."""
+def repair(cluster: Cluster) -> None:
+    """Flip a bit in the database or the journal of the only member, and restart the server so that it repairs
+    itself."""
     command = cluster.servers[0].command
     _damage_spare_object(cluster, WORLD.random.choice(("meta-1/store/*", "meta-1/journal/*")))
     cluster.servers[0].type(*command)
@@ -68,13 +76,15 @@ def mending(cluster: Cluster) -> None:
 
 
 def salvage(cluster: Cluster) -> None:
-    """One object is damaged in all copies of the metadata, by one bit or beyond repair. No other bucket may suffer."""
+    """Damage one object in all copies of the metadata, by one bit or beyond repair, and run `trilith recover`. No other
+    bucket may be affected."""
     _damage_spare_object(cluster, "**/*", WORLD.random.choice((b"T", bytes(12), bytes(12))))
     _type(cluster, "recover", cluster.directory, "--yes", expected=CommandExit.INCOMPLETE)
 
 
 def _damage_spare_object(cluster: Cluster, pattern: str, damage: bytes = b"T") -> None:
-    """Store an object in the metadata, cut the power, and overwrite its first bytes in the files of this pattern."""
+    """Store an inline object, cut the power, and overwrite the object's first bytes in all files that match
+    `pattern`."""
     _type(cluster, "bucket", "add", "spare", "--dir", cluster.directory)
     for key in "abc":
         (file := Path("tmp", key)).write_text(f"the spare object {key}")
@@ -94,7 +104,7 @@ def _save_key(cluster: Cluster) -> str:
 
 
 def _stop_all(cluster: Cluster) -> None:
-    cluster.transcript.note("the cluster is lost")
+    cluster.transcript.note("the cluster is lost: all hosts lose power")
     for server in cluster.servers:
         server.command = []
         server.cut_power()
@@ -106,4 +116,6 @@ def _stop_all(cluster: Cluster) -> None:
 def _type(cluster: Cluster, *words: object, expected: int = CommandExit.OK) -> None:
     code, output = cluster.servers[0].run(*words)
     if code != expected:
-        cluster.transcript.end(f"disaster: `trilith {words[0]}` has ended with {code}: {output.decode()[-600:]}")
+        cluster.transcript.end(
+            f"disaster: `trilith {words[0]}` exited with the unexpected code {code}: {output.decode()[-600:]}"
+        )

@@ -1,4 +1,4 @@
-"""The faults of a seed. Each kind repeats in a thread of its own, so faults of different kinds overlap.
+"""The faults of a seed. Each kind repeats in its own thread, so faults of different kinds overlap.
 
 Any number of hosts may be down, but only one failure zone loses synced data: the **weak** drive or host. So no fault
 excuses the loss of an acknowledged write.
@@ -42,7 +42,8 @@ from metaraft.storage.stamp import database_of
 
 
 class Faults:
-    """Each method with the name of a kind injects one fault, and returns when the fault is over."""
+    """Injects the faults of one seed. Each method that is named after a kind of fault injects it once, and returns when
+    the fault is over."""
 
     def __init__(self, cluster: Cluster, kinds: Sequence[str], kept: KeptObjects) -> None:
         self._cluster, self._servers = cluster, cluster.servers
@@ -51,14 +52,15 @@ class Faults:
         self._weak_drives = self._weak.drives if len(self._servers) > 1 else [rng.choice(self._weak.drives)]
         self._kinds = [getattr(self, kind.replace("-", "_")) for kind in kinds if kind not in ("cut-first-start", REST)]
         self._kept, self._votes = kept, Votes(cluster.transcript)
-        self._copies: dict[str, dict[Drive, Path]] = {}  # by the kind of fault
+        self._copies: dict[str, dict[Drive, Path]] = {}  # saved drive contents, by the kind of fault that uses them
         self._has_fork = False
 
     def prepare(self) -> bool:
-        """Make the copies that faults need, before any client writes. Returns whether the cluster has restarted."""
+        """Make the drive copies that faults need, before any client writes. Return whether this has restarted the
+        cluster."""
         if self.older_copy in self._kinds:
             self._copies["older copy"] = {drive: drive.copy() for drive in self._weak_drives}
-            # A member can tell that it was set back only if another has stored that it had more.
+            # A member can detect that it was rolled back only if another member has recorded its later progress.
             for number in range(2):
                 self._servers[0].run("bucket", "add", f"later-{number}", "--dir", self._cluster.directory)
                 WORLD.sleep(4)
@@ -68,7 +70,8 @@ class Faults:
         return self.forked_copy in self._kinds
 
     def follow_advice(self, reasons: str) -> None:
-        """Do what the status or a log asks of the operator after the weak drives have lost their data."""
+        """Do what the status or a log tells the operator to do after a fault has destroyed or replaced the data on the
+        weak drives."""
         server, drive = self._weak, self._weak_drives[0]
         is_named = "has run on its own" in reasons
         self._has_fork &= not is_named
@@ -78,20 +81,24 @@ class Faults:
             for member in filter(_is_in_use, server.folder.glob("meta-*/")):
                 if is_named or quarantine.is_quarantined(member / "store"):
                     words = ["member", "replace", member.name, "--yes"]
-                elif self._has_fork and f"process restart {member.name}" in reasons:  # the others have restarted since
+                # The other members have restarted since the fork was swapped in.
+                elif self._has_fork and f"process restart {member.name}" in reasons:
                     words = ["process", "restart", member.name]
                 else:
                     continue
                 code, output = server.run(*words, "--dir", server.folder)
-                self._cluster.transcript.note(f"{' '.join(words)} ends with {code}: {output.decode()[-300:]}")
+                self._cluster.transcript.note(
+                    f"`trilith {' '.join(words)}` exits with code {code}: {output.decode()[-300:]}"
+                )
 
     @property
     def unnamed_fork(self) -> str:
-        """A sentence if the status has not named the fork that a fault has put in."""
-        return "the status does not name the fork" * self._has_fork
+        """A description of the problem if a fault has swapped in a forked copy that the status has not reported yet;
+        otherwise empty."""
+        return "the status does not report the forked copy of the cluster" * self._has_fork
 
     def inject(self, seconds: float) -> None:
-        """Begin faults for this long, and wait for the end of all."""
+        """Keep starting new faults for `seconds`, and then wait until all faults are over."""
         threads = [threading.Thread(target=self._repeat, args=(kind, WORLD.now + seconds)) for kind in self._kinds]
         for thread in threads:
             thread.start()
@@ -110,11 +117,12 @@ class Faults:
         self._cluster.transcript.note(f"{FAULT}{kind}: {what}")
 
     def _seconds(self) -> float:
-        """Below an election timeout, below the deadline of a commit, or beyond the steward's lease."""
+        """Return a random fault duration: shorter than an election timeout, shorter than a commit's deadline, or longer
+        than the steward's lease."""
         return round(self._rng.uniform(0, self._rng.choice((0.5, 0.5, 3, 3, 3, 14))), 3)
 
     def _busy_server(self) -> Server:
-        """Choose a server, and mostly wait until a drive of it is in the middle of some work."""
+        """Return a random server, usually after waiting until one of its drives is in the middle of an operation."""
         server = self._rng.choice(self._servers)
         _wait_for_work(self._rng.choice(server.drives), self._rng.choice((0, 1, 3)))
         return server
@@ -134,7 +142,7 @@ class Faults:
             self._pause(processes if self._rng.random() < 0.2 else [self._rng.choice(processes)], self._seconds())
 
     def absent_disk(self) -> None:
-        """Pause a chunk daemon for so long that the steward may make its replicas elsewhere."""
+        """Pause a chunk daemon for so long that the steward may recreate its replicas on other disks."""
         if daemons := [one for one in self._busy_server().processes() if name_of(one).startswith("chunk-")]:
             self._pause([self._rng.choice(daemons)], 20)
 
@@ -147,7 +155,7 @@ class Faults:
             WORLD.send_signal(victim, signal.SIGCONT)
 
     def restart(self, server: Server | None = None) -> None:
-        """Stop a server in order."""
+        """Shut a server down cleanly. It is then restarted automatically."""
         server = server or self._busy_server()
         for supervisor in (one for one in server.processes() if name_of(one) in ("server", "up")):
             self._note("restart", server.host.name)
@@ -155,7 +163,8 @@ class Faults:
             WORLD.join(supervisor)
 
     def busy(self) -> None:
-        """Let the event loops seem to use whole cores for a while, so that an extra API process starts and ends."""
+        """Make the event loops appear to use entire CPU cores for a while, so that an extra API process is started and
+        stopped."""
         began, used_s, seconds = WORLD.now, time.thread_time(), self._rng.uniform(2, 12)
         self._note("busy", f"for {seconds:.1f} s")
         replace(sizing, CALM_ROUNDS=2)
@@ -163,7 +172,7 @@ class Faults:
         WORLD.sleep(seconds + self._rng.uniform(0, 6))
 
     def late_deletion(self) -> None:
-        """Hold up the threads that delete chunks, while a client stores some of those chunks again."""
+        """Delay the threads that delete chunks, while a client stores some of those chunks again."""
         delete = Store.delete
 
         def late(store: Store, names: Sequence[Name], horizon: int) -> list[bool]:
@@ -178,7 +187,7 @@ class Faults:
         replace(Store, delete=delete)
 
     def cold_pages(self) -> None:
-        """Let all databases count as cold, and hold up the threads that use them."""
+        """Make all metadata databases appear to be out of the page cache, and delay the threads that access them."""
         measured = ColdPages.measured
 
         def slowly(pages: ColdPages, work: Callable[..., object], *arguments: object) -> object:
@@ -196,7 +205,8 @@ class Faults:
         self._without_power("power cut", [self._busy_server()])
 
     def cut_first_start(self) -> None:
-        """Cut the power while the cluster is created, or while hosts join. The caller does this once, at that time."""
+        """Cut the power while the cluster is being created, or while hosts are joining. The caller injects this fault
+        once, at startup."""
         WORLD.sleep(self._rng.uniform(0, 6) * (len(self._servers) > 1))
         server = self._rng.choice(self._servers)
         for _ in range(self._rng.randint(1, 15)):
@@ -204,7 +214,7 @@ class Faults:
         self._without_power("power cut at the first start", [server])
 
     def cut_after_removal(self) -> None:
-        """Cut the power soon after the removal of a pack or of a segment of a journal."""
+        """Cut the power soon after a pack or a journal segment is removed."""
         drive, removed = self._rng.choice((server := self._rng.choice(self._servers)).drives), threading.Event()
         suffixes = self._rng.choice((".pack", (".pack", ".segment")))
         drive.on_removal = lambda path: removed.set() if path.endswith(suffixes) else None
@@ -213,7 +223,8 @@ class Faults:
             self._without_power("power cut after a removal", [server])
 
     def cut_in_compaction(self) -> None:
-        """Let the members compact their databases, and mostly cut the power while one switches to its copy."""
+        """Make the members compact their databases, and usually cut the power while one of them switches to its
+        compacted copy."""
         server, began, original = self._rng.choice(self._servers), threading.Event(), {**vars(compaction.Compaction)}
 
         def switch_to(*arguments: object) -> None:
@@ -245,7 +256,10 @@ class Faults:
     def _without_power(
         self, kind: str, servers: Sequence[Server], replaced: Sequence[Drive] = (), copies: Mapping[Drive, Path] = {}
     ) -> None:
-        """The `replaced` drives return with their `copies`, or else empty."""
+        """Cut the power of the servers, and boot them again after a while.
+
+        The `replaced` drives come back with their contents from `copies`, or empty if there are no copies.
+        """
         if servers := [server for server in servers if server.host.is_on]:
             self._note(kind, _names(replaced) or ", ".join(server.host.name for server in servers))
         for server in servers:
@@ -257,7 +271,10 @@ class Faults:
             boot(server.host)
 
     def emptied_at_rest(self) -> None:
-        """Wait until all stewards rest. The others must then take over long before the lost one's lease ends."""
+        """Wait until all stewards are idle with long leases, and then empty the drives of the weak host.
+
+        The other stewards must take over long before the lost steward's lease expires.
+        """
         rest_ms, resting, until = StewardLease._rest_ms, set[StewardLease](), WORLD.now + 5 * REST_AFTER_S
 
         def noting(lease: StewardLease) -> int | None:
@@ -273,11 +290,11 @@ class Faults:
         if len(resting) == len(self._servers):
             WORLD.sleep(self._seconds())
             self._note("loss at rest", self._weak.host.name)
-            self._weak.is_damaged = False  # the cluster has healed since the other faults
+            self._weak.is_damaged = False  # the cluster has healed since the earlier faults
             self.emptied()
 
     def growth(self) -> None:
-        """Give the server additional drives, and restart it. Often cut the power while it takes them."""
+        """Give the server additional drives, and restart it. Often cut the power while it is adding them."""
         server = self._servers[0]
         if spare := self._spare_drives():
             self._note("growth", _names(new := spare[: self._rng.choice((1, 1, 2, 3))]))
@@ -292,17 +309,19 @@ class Faults:
         return [drive for drive in self._servers[0].drives if drive.folder not in self._servers[0].command]
 
     def wrong_clock(self) -> None:
-        """The error stays below the 15 minutes that S3 allows a signature."""
+        """Set a random host's clock wrong for a while. The error stays below the 15 minutes that S3 allows for a
+        signature."""
         host, seconds = self._rng.choice(self._servers).host, self._seconds()
         host.offset_s = round(self._rng.uniform(-1, 1) * self._rng.choice((2, 60, 800)), 3)
-        self._note("wrong clock", f"{host.name} by {host.offset_s} s for {seconds} s")
+        self._note("wrong clock", f"{host.name} is off by {host.offset_s} s for {seconds} s")
         WORLD.sleep(seconds)
         host.offset_s = 0.0
 
     # ---- drives
 
     def failed_sync(self) -> None:
-        """A role may stay down after this, so the operator then restarts the server, or its host."""
+        """Make some syncs of a random drive fail. Then restart the server or its host, as an operator would, because a
+        node may stay down after a failed sync."""
         drive = self._rng.choice((server := self._busy_server()).drives)
         self._note("failed sync", drive.folder)
         drive.failing_syncs = self._rng.choice((1, 1, 3))
@@ -316,7 +335,7 @@ class Faults:
     def full_drive(self) -> None:
         drives, seconds = self._drives(self._busy_server()), self._seconds()
         left = self._rng.choice((0, 0, 50 * KIB, 100 * MIB))
-        self._note("full drive", f"{_names(drives)} with {left} bytes for {seconds} s")
+        self._note("full drive", f"{_names(drives)} with {left} bytes free for {seconds} s")
         for drive in drives:
             drive.free_bytes = left
         WORLD.sleep(seconds)
@@ -351,7 +370,7 @@ class Faults:
                 self._rng.randrange(replica.start, replica.offset + replica.length),
                 drive.inode(str(replica.path)).fd,
             )
-            self._note("flipped bit", f"{replica.path} at {at}")
+            self._note("flipped bit", f"{replica.path} at offset {at}")
             posix.pwrite(fd, bytes(byte ^ 1 << at % 8 for byte in posix.pread(fd, 1, at)), at)
             self._kept.rotten.append(replica)
 
@@ -365,7 +384,8 @@ class Faults:
         self._replace_weak("forked copy")
 
     def _replace_weak(self, kind: str) -> None:
-        """The weak drive or host returns with another content, once. The other hosts may start at the same time."""
+        """Replace the contents of the weak drive or host during a power cut, at most once. The other hosts may restart
+        at the same time."""
         if self._weak.host.is_on and not self._weak.is_damaged:
             self._weak.is_damaged, self._has_fork = True, kind == "forked copy"
             self._votes.forget()
@@ -373,8 +393,10 @@ class Faults:
             self._without_power(kind, servers, self._weak_drives, self._copies.get(kind, {}))
 
     def damaged_page(self) -> None:
-        """Lower the count of nodes in some pages of the weak member's database, once. Other damage to a page can crash
-        LMDB, and with it the simulator."""
+        """Corrupt the database of the member on the weak drive, at most once, by lowering the node count of some pages.
+
+        Other damage to a page can crash LMDB, and with it the simulator.
+        """
         drive = self._weak_drives[0]
         files = [
             file for one in drive.folder.glob("meta-*/") if _is_in_use(one) and (file := database_of(one)).exists()
@@ -388,14 +410,14 @@ class Faults:
             numbers += [node.size for node in page.nodes if page.kind == BRANCH]
         counts = {number: count for number in numbers if (count := len(pages.page(number).nodes)) > 3}
         for number in self._rng.sample([*counts], min(len(counts), self._rng.choice((1, 3, 20)))):
-            self._note("damaged page", f"{number} of {files[0]}")
+            self._note("damaged page", f"page {number} of {files[0]}")
             left = self._rng.randrange(3, counts[number])
             posix.pwrite(fd, (2 * left).to_bytes(2, "little"), number * mmap.PAGESIZE + HEADER.size - 4)
 
     # ---- keys
 
     def rotated_key(self) -> None:
-        """Replace the cluster key, and sometimes remove the old one. Either command may fail, or be killed."""
+        """Rotate the cluster key, and sometimes remove the old key. Either command may fail or be killed."""
         server = self._rng.choice(self._servers)
         for words in (("rotate",), ("remove", "--end-sessions"))[: self._rng.choice((1, 2))]:
             if server.host.is_on and not server.run("cluster-key", *words, "--dir", server.folder)[0]:
@@ -410,7 +432,8 @@ class Faults:
         self._delay_links("slow links", self._rng.choice((0.02, 0.2, 1.0)))
 
     def _delay_links(self, kind: str, delay_s: float) -> None:
-        """Either all links of a host, or some directions of any links. Clients still reach each host."""
+        """Delay or cut either all links of one host, or some random one-way links, for a while. Clients still reach
+        every host."""
         links, seconds = [*permutations((server.host for server in self._servers), 2)], self._seconds()
         host = self._busy_server().host
         some = self._rng.sample(links, self._rng.randint(1, 3))
@@ -428,7 +451,7 @@ def _wait_for_work(drive: Drive, timeout_s: float) -> None:
 
 
 def _is_in_use(member: Path) -> bool:
-    """A replaced member leaves its folder under a longer name."""
+    """Return whether a member's folder is in use. The folder of a replaced member has a suffix added to its name."""
     return not member.suffix
 
 

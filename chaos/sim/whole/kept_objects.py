@@ -1,6 +1,7 @@
-"""Objects that are written once and stay. The other clients overwrite their keys, which would hide a lost chunk.
+"""A client whose objects are written once and kept. The other clients overwrite their keys, which would hide a lost
+chunk.
 
-Other objects are deleted at once, so that packs need compaction.
+The client also writes objects that it deletes immediately, so that packs need compaction.
 """
 
 import itertools
@@ -19,30 +20,33 @@ from chunkd.store.pack_format import PACKED_BYTES_MAX
 BUCKET = "kept"
 
 SIZES = (100, 5000, 5000, 5000, 5000, 20_000, 20_000, 70_000, PACKED_BYTES_MAX + 1)
-"""Inline, in a pack, and in a file. None has two chunks."""
+"""The object sizes, which cover objects stored inline, in a pack, and in a separate file. No object has two chunks."""
 
 GARBAGE_BYTES = 100_000
 
 _BURST_PUTS = 9
 _BURST_S = 2.0
-"""The puts of a burst, which form groups in a chunk daemon (`chunkd.put_groups`), and the mean pause between bursts."""
+"""The mean pause between bursts of puts. The puts of one burst form groups in a chunk daemon (`chunkd.put_groups`)."""
 
 _INLINE_BYTES = 4096
 
 
 class KeptObjects:
-    """`bodies` has the acknowledged objects by their path, oldest first. A fault has hit the `rotten` replicas."""
+    """A client that writes objects which must never be lost, and checks them.
+
+    `bodies` has the acknowledged objects by path, oldest first. `rotten` has the replicas that a fault has corrupted.
+    """
 
     def __init__(self, cluster: Cluster) -> None:
         self.bodies: dict[str, bytes] = {}
         self.rotten: list[Replica] = []
         self._cluster = cluster
-        self._deleted: dict[bytes, bytes] = {}  # bodies by the id of their chunk
+        self._deleted: dict[bytes, bytes] = {}  # bodies of deleted objects, by chunk id
         self._again: list[bytes] = []
         self._rng = Random(f"{cluster.seed} kept")
 
     async def run(self, interval_s: float) -> None:
-        """Write an object and read an earlier one, through any host, until cancelled."""
+        """Repeatedly write an object and read an earlier one, through random hosts, until cancelled."""
         for number in itertools.count():
             path, is_garbage = f"/{BUCKET}/{number}", not self._again and self._rng.random() < 0.4
             size = GARBAGE_BYTES if is_garbage else self._rng.choice(SIZES)
@@ -57,7 +61,8 @@ class KeptObjects:
             await trio.sleep(self._rng.uniform(0, 2 * interval_s))
 
     async def run_bursts(self) -> None:
-        """Write several objects at once through one host, each with a chunk file, until cancelled."""
+        """Repeatedly write a burst of concurrent objects through one host, each large enough for its own chunk file,
+        until cancelled."""
 
         async def put(path: str, body: bytes, api: int) -> None:
             if (await self._send("PUT", path, body, api)).status == 200:
@@ -71,25 +76,30 @@ class KeptObjects:
             await trio.sleep(self._rng.uniform(0, 2 * _BURST_S))
 
     async def store_last(self) -> None:
-        """Write one more object to a cluster that has no fault. A disaster must keep also the newest write."""
+        """Write one more object to the healthy cluster, to check later that even the newest write survives a
+        disaster."""
         path, body = f"/{BUCKET}/last", self._rng.randbytes(100)
         if (response := await self._send("PUT", path, body)).status != 200:
             self._cluster.transcript.end(f"healing: PUT {path} returned {response.status} {response.body[:300]!r}")
         self.bodies[path] = body
 
     def store_again(self, chunk_ids: list[bytes]) -> None:
-        """Write objects next that have the content of deleted ones."""
+        """Make the next writes reuse the content of the deleted objects that had these chunks."""
         self._again += [self._deleted.pop(one) for one in chunk_ids if one in self._deleted]
 
     async def check(self) -> None:
-        """Read all objects from a cluster that has no fault."""
+        """Check that all objects can be read from the healthy cluster."""
         for path in self.bodies:
             if not await self._is_read(path):
                 self._cluster.transcript.end(f"durability: {path} cannot be read")
 
     def look_at_drives(self) -> tuple[str, str]:
-        """Returns a sentence about an object that lacks a replica in a failure zone of its own, and one about a replica
-        that is corrupt, surplus or garbage. Each is empty if there is none."""
+        """Inspect the replicas on all drives, and return two problem descriptions, each empty if there is no such
+        problem.
+
+        The first describes an object whose replicas are in too few failure zones. The second describes a replica that
+        is corrupt, surplus or garbage.
+        """
         wanted = {name_chunk(body)[0]: path for path, body in self.bodies.items() if len(body) > _INLINE_BYTES}
         zones, disks, unwanted = defaultdict[str, set[str]](set), self._cluster.disks(), ""
         for disk, replica in ((each, one) for each in disks for one in replicas(each) if one.state == "live"):
@@ -101,7 +111,7 @@ class KeptObjects:
                 if name_chunk(os.pread(file.fileno(), replica.length, replica.offset))[0] != replica.name[1]:
                     unwanted = f"the chunk {replica.name[1].hex()} is corrupt in {replica.path}"
         if lost := [path for path in wanted.values() if not zones[path]]:
-            self._cluster.transcript.end(f"durability: no drive has {lost[0]}")
+            self._cluster.transcript.end(f"durability: no drive has a replica of {lost[0]}")
         if surplus := [path for path in wanted.values() if len(zones[path]) > 3]:
             unwanted = f"{surplus[0]} has a surplus replica"
         for chunk_id, path in wanted.items():
@@ -119,7 +129,7 @@ class KeptObjects:
         return response.status == 200
 
     async def _send(self, method: str, path: str, body: bytes = b"", api: int | None = None) -> Response:
-        """The status is 0 if there was no response."""
+        """Send an S3 request, and return the response. Its status is 0 if the connection failed."""
         access = self._cluster.access(api=self._rng.randrange(3) if api is None else api)
         connection = Connection(access, timeout_s=3, s3=True)
         try:
@@ -131,7 +141,8 @@ class KeptObjects:
 
 
 def _is_hidden(replica: Replica) -> bool:
-    """Whether a record is still in its pack, where no listing finds it. Like all rot, it is unknown until a scrub."""
+    """Return whether a corrupted record is still in its pack but invisible to listings. Like all bit rot, this is
+    detected only by a scrub."""
     if not (replica.is_packed and replica.path.exists()):
         return False
     return all((one.path, one.start) != (replica.path, replica.start) for one in replicas(replica.path.parents[1]))

@@ -1,4 +1,5 @@
-"""Fits the product into one real process. This is the complete list of its parts that the simulator replaces."""
+"""Adapts the product to run all its processes inside one real process. This module is the complete list of the
+product's parts that the simulator replaces."""
 
 import copy
 import datetime
@@ -26,7 +27,8 @@ from chaos.sim.machine.scheduler import WORLD, ignore, numbered, replace, wall_t
 PACKAGES = ("cluster", "chunkd", "metaraft", "api")
 
 _UNUSED = re.compile(r"\.(edge|senders|ldap|importing|tracing|windows)\b")
-"""Modules that need optional libraries or another system, or that no seed uses."""
+"""Matches the modules that are not imported, because they need optional libraries or another operating system, or
+because no seed uses them."""
 
 _LIBRARIES = (
     "cryptography.x509",
@@ -39,7 +41,7 @@ _LIBRARIES = (
 
 
 def import_libraries() -> None:
-    """Import what the product imports on first use, so that no seed pays for it."""
+    """Import the libraries that the product imports lazily, so that no seed spends time on that."""
     for name in _LIBRARIES:
         importlib.import_module(name)
 
@@ -70,7 +72,8 @@ def _modules() -> Iterator[ModuleType]:
 
 
 def _replace_system_calls() -> None:
-    """The product makes these calls through the C library, or on things that all hosts would share."""
+    """Replace the system calls that the product makes through the C library, or on resources that all simulated hosts
+    would share."""
     from chunkd.protocol.cached_files import offered_folder
     from cluster import disk, installed, process, work_folder
     from cluster.rpc.shared_memory import SharedMemory
@@ -93,14 +96,18 @@ def _replace_system_calls() -> None:
 
 
 def _lower_thresholds() -> None:
-    """A seed has too few clients for a large transaction."""
+    """Lower the size from which a metadata transaction counts as large, because a seed has too few clients to reach the
+    default."""
     from metaraft.storage import applier
 
     replace(applier, LARGE_BYTES_MIN=512)
 
 
 def _follow_maps() -> None:
-    """Simulated processes share the map of a database, which moves when a new writer opens the database."""
+    """Make readers follow a database's memory map when it moves.
+
+    Simulated processes share the map, and it moves when a new writer opens the database.
+    """
     from metaraft.rows.tree import Tree
 
     begin = Tree.begin
@@ -126,12 +133,13 @@ def _replace_forks() -> None:
             raise Unavailable("NotChecked", str(error)) from error
 
     replace_everywhere(forks.prepare_forks, lambda: False)
-    replace_everywhere(kept_ports.keep_ports, ignore)  # without an exec, the supervisor restarts the process
+    # No exec is simulated; the supervisor restarts the process instead.
+    replace_everywhere(kept_ports.keep_ports, ignore)
     replace(isolation, _in_fork=in_fork)
 
 
 def _separate_variables() -> None:
-    """Modules keep these for their process."""
+    """Give each simulated process its own copy of the product's per-process module variables."""
     from structlog import _config
 
     from api.client import failover
@@ -160,7 +168,11 @@ class _Datetime(datetime.datetime):
 
 
 def _seed_keys_and_dates() -> None:
-    """OpenSSL has a random source of its own, and `datetime` a clock. Nothing depends on the keys of TLS sessions."""
+    """Make key generation and dates deterministic, because OpenSSL has its own random source and `datetime` its own
+    clock.
+
+    The keys of TLS sessions stay random, because nothing depends on them.
+    """
     from cryptography.hazmat.primitives.asymmetric import ec, x25519
     from structlog import processors
 
@@ -179,7 +191,8 @@ def _seed_keys_and_dates() -> None:
 
 
 def _cache_pure_functions() -> None:
-    """These functions of libraries are a large part of each start of a process, and of each look at its files."""
+    """Cache the pure library functions that take much of the time of each process start and of each check of its
+    files."""
     from werkzeug.routing import Rule
 
     compile_builder = Rule._compile_builder
@@ -204,7 +217,11 @@ def _hashes_address(kind: Any) -> bool:
 
 
 def _seed_hashes() -> None:
-    """The default hash has the address of the object, or of a struct's class. That would decide the order of sets."""
+    """Give the product's classes deterministic hashes.
+
+    The default hash depends on the address of the object, or of a struct's class, which would then decide the order of
+    sets.
+    """
     numbers = itertools.count()
 
     def in_own_fields(one: Any) -> int:

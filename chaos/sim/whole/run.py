@@ -1,18 +1,18 @@
-"""One seed: a new cluster, clients, faults, and then the checks.
+"""Runs one seed of the whole-product simulator: a new cluster, clients, faults, and then the checks.
 
-A violation begins with the name of its check:
+The message of a violation begins with the name of its check:
 
-    exception         a process has met an exception that it does not expect
-    exit              a role has failed although its drives have not
-    start             the hosts have formed no cluster
+    exception         a process raised an unexpected exception
+    exit              a node failed although its drives did not
+    start             the hosts did not form a cluster
     linearizability   no order of the operations explains the responses, or a response has wrong bytes
     durability        an acknowledged object is missing or wrong
-    client            a client of `chaos.combined` has seen its rule broken
-    healing           the status, `trilith check` or the drives are not in order long after the faults, or garbage stays
+    client            a client of `chaos.combined` observed a violation of its rule
+    healing           the status, `trilith check` or the drives show a problem or garbage long after the faults
     status            the status stays `ok` while the drives lack a replica
-    votes             a member has forgotten a vote that it has sent
-    disaster          a backup, its restore or a recovery has failed
-    progress          the seed does not end
+    votes             a member forgot a vote that it had sent
+    disaster          a backup, its restore or a recovery failed
+    progress          the seed does not finish
 """
 
 import pkgutil
@@ -67,12 +67,13 @@ FALSE_OK_S = 20.0
 """How long the status may say `ok` while the drives lack a replica (twice the steward's lease)."""
 
 HEALED_S_MAX = 120.0
-"""How long the cluster may take to heal (four times the interval of the scrub)."""
+"""How long the cluster may take to heal. It is four times the scrub interval."""
 
 VIRTUAL_S_MAX = 4 * RECOVERED_S_MAX
 
 _LASTING = ("coded", "encrypted", "locked", "imported")
-"""The features that are checked again after a disaster. Their checks need no background work, which is paused then."""
+"""The features that are checked again after a disaster. Their checks need no background work, which is paused after a
+disaster."""
 
 type Step = Callable[[], Awaitable[None]]
 
@@ -91,7 +92,7 @@ _CLIENTS: dict[str, tuple[Any, Callable[[Any], Awaitable[None]]]] = {
 
 
 def run_and_exit(request: Request, folder: Path) -> NoReturn:
-    """Run a seed in an empty folder, and print its result."""
+    """Run a seed in an empty directory, print its result, and exit the process."""
     transcript = Transcript(request)
     try:
         allow_open_files()
@@ -103,14 +104,17 @@ def run_and_exit(request: Request, folder: Path) -> NoReturn:
         random.seed(request.seed)
         sys.excepthook = lambda _kind, error, _trace: transcript.note_exception(error)
         programs.on_line.append(transcript.note_output)
-        WORLD.after(request.seconds + VIRTUAL_S_MAX, partial(transcript.end, "progress: the seed does not end"))
+        WORLD.after(
+            request.seconds + VIRTUAL_S_MAX,
+            partial(transcript.end, "progress: the seed did not finish within its limit of virtual time"),
+        )
         if request.coverage:
             line_coverage.record_into(transcript.lines)
         with _planted(request.mutant):
             if request.scenario:
                 _run_scenario(Cluster(request.seed, ONE_FOLDER, transcript), *request.scenario)
             trio.run(_run, Cluster(request.seed, (plan := request.plan()).layout, transcript), plan, request.seconds)
-    except BaseException as error:  # noqa: BLE001 - a fork must not return
+    except BaseException as error:  # noqa: BLE001 - the forked process must not return to its caller
         transcript.note_exception(error)
     transcript.end()
 
@@ -124,7 +128,8 @@ def _planted(mutant: str) -> AbstractContextManager[None]:
 
 
 def _run_scenario(cluster: Cluster, name: str, *arguments: str) -> NoReturn:
-    """Call a function on an empty host. Its first argument is the host's drive."""
+    """Call the function `name` in a process on an empty host, with the host's drive as its first argument, and then
+    finish the seed."""
     server = cluster.servers[0]
     programs.call_in_process("scenario", server.host, partial(pkgutil.resolve_name(name), server.drives[0], *arguments))
     cluster.transcript.end()
@@ -167,12 +172,13 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
         await trio.to_thread.run_sync(faults.inject, seconds)
         await trio.sleep(1)
         nursery.cancel_scope.cancel()
-    transcript.note("the faults have ended")
+    transcript.note("all faults have stopped")
     transcript.counts["acknowledged writes"] = load.progress.acknowledged + len(kept.bodies)
     _check_history(cluster, load)
     await _wait_healed(cluster, kept, faults)
     if GROWTH in plan.faults:
-        await trio.to_thread.run_sync(faults.emptied)  # the status has said that any drive may be lost
+        # The status has reported that the cluster survives the loss of any drive.
+        await trio.to_thread.run_sync(faults.emptied)
         await _wait_healed(cluster, kept, faults)
     for _, check in clients:
         await check()
@@ -191,7 +197,7 @@ async def _follow_plan(cluster: Cluster, plan: Plan, seconds: float, services: t
 
 
 async def _prepare(cluster: Cluster, feature: str, services: trio.Nursery) -> tuple[Step, Step]:
-    """Create the bucket of a feature. Returns the work of its client, and its check."""
+    """Create the bucket for a feature, and return its client's workload function and its check function."""
     match feature:
         case "shared":
             return partial((shared := SharedContents(cluster)).run, 2 * INTERVAL_S), shared.check
@@ -217,12 +223,12 @@ async def _check_bank(cluster: Cluster, bank: Bank) -> None:
 
 
 async def _wait_formed(cluster: Cluster) -> None:
-    """Wait until each host has a member, and reports `ok`."""
+    """Wait until each host runs a member and reports `ok`."""
     until, hosts = WORLD.now + HEALED_S_MAX, len(cluster.servers)
     while True:
         await trio.sleep(1)
         members = (await cluster.status()).get("members", ())
-        trouble = "the members are not spread" if len({one["host"] for one in members}) < hosts else ""
+        trouble = "not every host runs a metadata member" if len({one["host"] for one in members}) < hosts else ""
         if not (trouble := await _complaint(cluster) or trouble):
             return
         if WORLD.now > until:
@@ -230,7 +236,7 @@ async def _wait_formed(cluster: Cluster) -> None:
 
 
 async def _complaint(cluster: Cluster) -> str:
-    """Why the status of a host is not `ok`."""
+    """Describe the first host whose status is not `ok`, or return an empty string if all hosts are `ok`."""
     for number, server in enumerate(cluster.servers):
         if (status := await cluster.status(number))["state"] != "ok":
             return f"{server.host.name} reports {status['state']}: {'; '.join(status['reasons'])}"
@@ -246,7 +252,7 @@ async def _wait_healed(cluster: Cluster, kept: KeptObjects, faults: Faults) -> N
         if complaint or not short:
             honest_at = WORLD.now
         elif WORLD.now > honest_at + FALSE_OK_S:
-            cluster.transcript.end(f"status: it is ok for {FALSE_OK_S:.0f} s, but {short}")
+            cluster.transcript.end(f"status: the cluster has reported ok for {FALSE_OK_S:.0f} s, but {short}")
         if not (trouble := complaint or short or unwanted or faults.unnamed_fork):
             code, output = await cluster.run_command("check", cluster.directory)
             if not code:
@@ -254,7 +260,7 @@ async def _wait_healed(cluster: Cluster, kept: KeptObjects, faults: Faults) -> N
             trouble = f"trilith check: {output.decode()}"
         if WORLD.now > began + HEALED_S_MAX:
             cluster.transcript.end(f"healing: {trouble}")
-        cluster.transcript.note(f"waiting: {trouble}")
+        cluster.transcript.note(f"waiting for the cluster to heal: {trouble}")
         await trio.sleep(3 + (WORLD.now - began) / 10)
 
 

@@ -1,4 +1,4 @@
-"""What happens in a seed: faults, and all that the processes print. The first violation ends the seed."""
+"""The transcript of a seed: its faults, and everything that its processes print. The first violation stops the seed."""
 
 import hashlib
 import json
@@ -13,20 +13,22 @@ from chaos.sim.machine.scheduler import WORLD, Process
 from chaos.sim.simulate_whole import Request, Result
 
 LAST = 40
-"""Lines that are shown before a violation."""
+"""The number of transcript lines that are shown before a violation."""
 
 _REDUNDANT = re.compile(r', ?"(time|level|part|node|role)": ?"[^"]*"')
-"""Fields after the event of a log line. Their order depends on addresses in memory."""
+"""Matches the redundant fields after the event of a log line. They are removed because their order depends on memory
+addresses."""
 
 
 def name_of(process: Process) -> str:
-    """The node that a process runs, or its command."""
+    """Return the name of the node that a process runs, or else its command."""
     words = process.name.removeprefix("api.cli.main ").replace("api.host ", "up ").split()
     return words[words.index("--node") + 1] if "--node" in words else words[0]
 
 
 class Transcript:
-    """`counts` go into the result, and so do the `lines` of the product that have run."""
+    """Records the events of one seed, and builds its result, which includes the `counts` and the executed `lines` of
+    the product."""
 
     def __init__(self, request: Request) -> None:
         self.counts = Counter[str]()
@@ -46,7 +48,8 @@ class Transcript:
             posix.write(2, f"{line}\n".encode())
 
     def note_output(self, line: str) -> None:
-        """The product logs an exception only if it has not expected it."""
+        """Record a line of a process's output. A logged exception fails the seed, because the product logs only
+        unexpected exceptions."""
         self.note(line)
         if '"exception": "' in line:
             self._fail_with(json.loads(line)["exception"])
@@ -60,7 +63,8 @@ class Transcript:
         self.end(f"exception: {name_of(WORLD.process)}: {cause}")
 
     def end(self, broken: str = "") -> NoReturn:
-        """Print the result, and end the real process. The digest also covers each choice of a thread."""
+        """Print the seed's result, and exit the real process. The result's digest covers the transcript and every
+        scheduling decision."""
         self._digest.update(f"{WORLD.now} {WORLD.switches} {WORLD.random.random()}".encode())
         result = Result(
             self._request.seed,
@@ -74,5 +78,5 @@ class Transcript:
         )
         try:
             result.print()
-        finally:  # nobody may be reading, and a fork must not return
+        finally:  # exit even if the output pipe is closed: a forked process must not return
             posix._exit(0)

@@ -1,4 +1,5 @@
-"""Checks that a member remembers each vote that it has sent. A client would hardly ever see that rule broken."""
+"""Checks that a member remembers each vote that it has sent. A client would hardly ever notice a violation of that
+rule."""
 
 from collections.abc import Callable
 from functools import partial
@@ -12,11 +13,12 @@ from metaraft.server.ready_loop import ReadyLoop
 
 
 class Votes:
-    """Watches all members that start from now on."""
+    """Records the votes of all members that start after its creation, and checks that they remember their votes after a
+    restart."""
 
     def __init__(self, transcript: Transcript) -> None:
         self._transcript = transcript
-        self._last: dict[str, tuple[int, int]] = {}  # term and candidate, by the voter's incarnation
+        self._last: dict[str, tuple[int, int]] = {}  # last vote as (term, candidate), by the voter's incarnation id
         self._voters: list[Host] = []
         self._waiters: list[Thread] = []
         start = ReadyLoop.__init__
@@ -28,11 +30,11 @@ class Votes:
         replace(ReadyLoop, __init__=watched)
 
     def forget(self) -> None:
-        """A fault has set a member back, which then does not know its later votes."""
+        """Discard the recorded votes, because a fault has rolled a member back to a state before its later votes."""
         self._last.clear()
 
     def next_voter(self, timeout_s: float) -> Host | None:
-        """Wait until a member sends a vote, and return its host."""
+        """Wait until a member sends a vote, and return its host, or None after the timeout."""
         before = len(self._voters)
         return self._voters[-1] if WORLD.wait_for(lambda: self._voters[before:], self._waiters, timeout_s) else None
 
@@ -46,4 +48,6 @@ class Votes:
     def _compare(self, journal: Journal) -> None:
         term, slot = self._last.get(journal.incarnation, (-1, 0))
         if journal.term <= term and (journal.term, journal.voted_for) != (term, slot):
-            self._transcript.end(f"votes: {name_of(WORLD.process)} has forgotten its vote for {slot} in term {term}")
+            self._transcript.end(
+                f"votes: {name_of(WORLD.process)} has forgotten its vote for slot {slot} in term {term}"
+            )

@@ -27,6 +27,6 @@ def test_the_past_stays_exact_and_is_freed_in_many_fresh_seeds(seeds):
     first = int(os.environ[SIM_SEED]) + 1
     ended = CliRunner().invoke(main, ["past", "--seeds", f"{first}-{first + seeds - 1}"])
     assert ended.exit_code == 0, ended.output
-    applied = (f"{name} applied" for name in ("Transact", "RenameObject", "TendSnapshots", "EraseKey", "Rewrite"))
+    applied = (f"{name} applied" for name in ("Transact", "RenameObject", "MaintainSnapshots", "EraseKey", "Rewrite"))
     for event in (*applied, "reads of a time", "reads of a snapshot", "jobs done: restore", "jobs done: clone"):
         assert event in ended.output

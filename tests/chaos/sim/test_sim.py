@@ -34,7 +34,7 @@ print(play(Absence, 3, transcript=Transcript(echo=print)))  # a snapshot is sent
 @pytest.fixture
 def three_members(monkeypatch: pytest.MonkeyPatch) -> None:
     """Every seed draws three members, which are neither scripted nor have colliding elections."""
-    for name, value in {"SIZES": (3,), "COLLIDING": 0.0, "SCRIPTED": 0.0}.items():
+    for name, value in {"SIZES": (3,), "COLLIDING_SHARE": 0.0, "SCRIPTED": 0.0}.items():
         monkeypatch.setattr(environment, name, value)
 
 

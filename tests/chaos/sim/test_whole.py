@@ -96,7 +96,7 @@ def test_a_violation_prints_the_command_that_repeats_it():
 def test_a_seed_without_a_fault_says_so(seconds):
     words = ["whole", "--seed=1003", f"--seconds={seconds}", f"--with={ONE_FOLDER}", "--with=wrong-clock"]
     result = CliRunner().invoke(main, words)
-    assert (result.exit_code, "seed 1003 had no fault" in result.stderr) == (0, seconds == 0)
+    assert (result.exit_code, "no fault was injected for seed 1003" in result.stderr) == (0, seconds == 0)
 
 
 @pytest.mark.exhaustive
