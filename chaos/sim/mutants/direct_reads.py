@@ -34,8 +34,7 @@ def _note_when_executed(original: Any, self: Process, number: int) -> None:
     (Process, "_execute_entries", _note_when_executed),
 )
 def _(*_: Any) -> None:
-    """the leader's notice lists a key only once the leader executes its write, which a follower may have applied
-    earlier"""
+    """the leader's notice lists a key only when it executes the write, which a follower may have applied earlier"""
 
 
 @mutant("reads unapplied keys directly", notices, "_may_lack", "direct reads, condition 3")
@@ -64,8 +63,7 @@ def _(original: Any, self: NoticeWriter, status: CoreStatus, _applied: int, *res
 
 @mutant("trusts a follower that lags", UnappliedKeys, "after", "direct reads on several hosts")
 def _(_original: Any, self: UnappliedKeys, _index: int) -> int:
-    """the leader's notice lists the keys that its own database lacks, instead of the keys that the follower's database
-    lacks"""
+    """the leader's notice lists the keys that its own database lacks, not the keys that the follower's lacks"""
     return self.keys
 
 

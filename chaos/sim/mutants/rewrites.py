@@ -39,8 +39,7 @@ def _(*_: Any) -> tuple[()]:
 
 @_rewrite_mutant("swaps any draft", rewrites, "_unfit", _FITS)
 def _(original: Any, subject: Any, command: Any) -> Any:
-    """a rewrite swaps in a complete draft without checking that the draft is from its own attempt, and so has its
-    encryption key"""
+    """a rewrite swaps in a draft from another attempt, which may use a different encryption key"""
     draft = subject.queued.draft
     return original(subject, command if draft is None else replace(command, attempt=draft.attempt))
 
