@@ -203,7 +203,7 @@ def advice_for(folder: Path, wanted: Iterable[str]) -> str | None:
     """Return advice for the operator if the cluster's CA may not certify one of these names, or else None."""
     if not has_authority(folder) or not (names := _not_permitted(folder, wanted)):
         return None
-    command = shlex.join(["trilith", "certificate", "renew", "--new-authority", *names])
+    command = shlex.join(["trilith", "certificate", "renew", "--new-ca", *names])
     return (
         f"the CA for clients may not certify {', '.join(names)}; if clients connect there, run `{command}`, "
         "and give them the new CA certificate"

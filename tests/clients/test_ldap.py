@@ -30,7 +30,7 @@ from tests.clients.slapd import ODD, PASSWORD, Slapd, group, person
 
 pytestmark = pytest.mark.clients
 
-WRONG = "the password is wrong, or the directory has no such user"
+WRONG = "the password is wrong, or the LDAP directory has no such user"
 
 
 @pytest.fixture
@@ -191,7 +191,11 @@ async def test_a_removed_user_and_a_server_that_is_down_get_clear_refusals(slapd
         await w.shows("ok", 0)
         slapd.kill()
         answer = await assume(cluster, "bob")
-        assert (answer.status, b"cannot be used" in answer.body, b"127.0.0.1" in answer.body) == (503, True, False)
+        assert (answer.status, b"directory is unavailable" in answer.body, b"127.0.0.1" in answer.body) == (
+            503,
+            True,
+            False,
+        )
         assert [(await one("GET", "/default")).status for one in (ann, bob)] == [403, 200]
         await w.shows("degraded", 0, f"127.0.0.1:{slapd.port} cannot be reached", "trilith ldap test")
 

@@ -81,7 +81,7 @@ async def test_nobody_gains_rights_by_a_key_or_by_a_new_name(slapd):
         clerk = await root.user("clerk", "keys")
         await clerk.service_account(403, targetUser="007")
         await clerk("POST update-service-account", {"newSecretKey": "known-to-me"}, 403, accessKey=made["AccessKeyId"])
-        with pytest.raises(AssertionError, match="cannot change"):
+        with pytest.raises(AssertionError, match="cannot be used in a rename"):
             await console.done("UpdateUser", UserName="clerk", NewUserName=stand_in_name(person("eve")))
 
 

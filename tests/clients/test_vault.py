@@ -190,7 +190,7 @@ async def test_a_token_is_renewed_or_replaced_and_a_role_logs_in_again(vault: Va
         keyed, apps, token = Keyed(cluster), cluster.apps, vault.token("use")
         await keyed.add("pay", vault=vault.access(token))
         assert await put(keyed.root, "k", under("pay")) == ""
-        assert "does not let these credentials rotate" in (await keyed.done("POST", "/kms/pay/rotate"))["warning"]
+        assert "credentials are not allowed to rotate" in (await keyed.done("POST", "/kms/pay/rotate"))["warning"]
         assert "last_renewal" not in vault.call("auth/token/lookup", {"token": token})["data"]
         await Rewrapping(apps.meta, apps.keys, cluster.config.timings).renew()
         assert "last_renewal" in vault.call("auth/token/lookup", {"token": token})["data"]
@@ -294,7 +294,7 @@ async def test_a_lost_key_fails_status_check_and_reads_until_it_is_back(vault, l
             await vault_state._store(meta, apps.sealer, (await meta.read(GetNamedKey("pay"))).key, VaultNotes())
             await Rewrapping(apps.meta, apps.keys, timings).sample()
 
-        assert (await findings(keyed)).startswith("degraded: the key pay cannot be used: Vault's key 'pay' does not")
+        assert (await findings(keyed)).startswith("degraded: the key pay cannot be used: the Vault key 'pay' does not")
         assert (await get(keyed.root, "pay"), await get(keyed.root, "other")) == (UNUSABLE, "")
         refused(await cluster.get("/objects/pay"), 409, "NamedKeyUnusable")
         code, output = await keyed.check()
@@ -344,7 +344,7 @@ async def test_a_rotation_that_cannot_end_says_why(vault, monkeypatch):
 
 async def test_the_status_announces_the_end_of_credentials(vault):
     async with running_cluster() as cluster:
-        keyed, ends = Keyed(cluster), "the token of the key pay ends at"
+        keyed, ends = Keyed(cluster), "the token of the key pay expires at"
         await keyed.add("pay", vault=vault.access(vault.token("use")))
         assert await findings(keyed) == ""
         for settings, expected in (
@@ -363,7 +363,7 @@ async def test_the_status_announces_the_end_of_credentials(vault):
         vault.call("sys/policies/acl/use", {"policy": USE + lookup})
         role = {"role_id": vault.add_role(secret_id_ttl="1h"), "secret": vault.secret_id()}
         await keyed.done("PUT", "/kms/pay", {"vault": role})
-        assert (await findings(keyed)).startswith("degraded: the secret id of the key pay ends at 20")
+        assert (await findings(keyed)).startswith("degraded: the secret id of the key pay expires at 20")
 
 
 async def test_the_redirect_of_a_standby_is_followed(tmp_path, monkeypatch):

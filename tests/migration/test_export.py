@@ -463,5 +463,5 @@ def test_a_public_bucket_with_versions_arrives_without_its_listing_and_the_expor
     site.trilith("bucket", "set", "docs", "--access", "public-read")
     done = subprocess.run(**site.line(target.url), capture_output=True, check=False)
     assert done.returncode == 8
-    assert "allow s3:ListBucket in MinIO after the last export\nall objects have arrived; you can" in done.stdout
+    assert "allow s3:ListBucket in MinIO after the last export\nall objects were copied; you can" in done.stdout
     assert [target._replace(key=None).send("GET", path).status for path in ("/docs/page", "/docs")] == [200, 403]

@@ -98,8 +98,8 @@ def drives():
 def test_full_drives_are_moved_whole_despite_kills_and_power_cuts(drives, count):
     volume = Volume(drives, count, 600 * MIB)
     refused, files = volume.plan(), volume.files()
-    assert (refused.returncode, "TRILITH_TAKEOVER=move fits" in refused.stdout) == (8, True), refused
-    assert "TRILITH_TAKEOVER=move fits" in volume.start().refusal()
+    assert (refused.returncode, "TRILITH_TAKEOVER=move the data fits" in refused.stdout) == (8, True), refused
+    assert "TRILITH_TAKEOVER=move the data fits" in volume.start().refusal()
     assert volume.plan(**MOVE).returncode == 0
     releases = [*RELEASES]
     for number, (pattern, matches, *cut) in enumerate(MOMENTS):
@@ -146,10 +146,10 @@ def test_a_running_minio_is_noticed_and_what_cannot_be_carried_over_stays(tmp_pa
         for key in ("moved", "damaged", "damaged/inner"):
             put(old.store, f"/files/{key}", random_bytes(300_000))
         put(old.store, "/files/described", b"text", {"x-minio-meta-kind": "own"})
-        assert "MinIO still runs on these folders, as process" in start(**MOVE).refusal()
+        assert "MinIO is still running on these folders, as process" in start(**MOVE).refusal()
         old.store.must("GET", "/files/moved")
     damage(tmp_path, "files/damaged")
-    assert "All else is moved" in start(**MOVE).refusal()
+    assert "Everything else has been moved" in start(**MOVE).refusal()
     with start(TRILITH_ACCEPT_LOSSES="1") as new:
         assert [new.ready().send("GET", f"/files/{key}").status for key in ("moved", "damaged/inner")] == [200, 200]
         assert "the header 'x-minio-meta-kind' is left out" in new.said

@@ -120,7 +120,9 @@ def explains(line, made, before, caller, *request):
             return True
         applies = "users get" in line or caller.startswith("anonymous")
     else:
-        applies = (found := re.match(r"rights by (.*?): ", line)) and not policies.isdisjoint(found[1].split(", "))
+        applies = (found := re.match(r"permissions granted by (.*?): ", line)) and not policies.isdisjoint(
+            found[1].split(", ")
+        )
     is_on_bucket = path.count("/") == 1 or "acl" in query
     reasons = {"the condition": True, "ACLs": "acl" in query, "also covers buckets": is_on_bucket}
     reasons["s3:GetObjectVersion alone"] = request[0] == "GET" and query in ("", "versionId=null")

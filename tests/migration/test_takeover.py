@@ -79,7 +79,7 @@ def test_clients_see_the_same_and_minio_serves_its_unchanged_files_again(filled,
     files, version = files_of(volume.folders), volume.facts["/versions/deleted Version"][0][0]
     with volume.trilith() as new:
         assert volume.differences(new) == {}, new.said
-        assert ("coded 2+2" in new.said) == (drives == 4)
+        assert ("erasure-coded 2+2" in new.said) == (drives == 4)
         access = Access(new.store.url, *volume.keys["key of a member"])
         link = presigned_link(access, "GET", Name("versions", "deleted", version), 3600, time.time())
         assert new.store.fetch(link).body == b"first deleted"
@@ -164,7 +164,7 @@ def test_a_minio_that_still_takes_writes_is_noticed(filled):
     with volume.minio() as old:
         old.ready()
         with volume.trilith() as new:
-            block_until(lambda: "in all" in new.said, logs=lambda: new.said)
+            block_until(lambda: "total     " in new.said, logs=lambda: new.said)
             put(old.store, "/audit/late")
             assert "has changed since the copy began" in new.refusal()
     inner = volume.folders[0] / ".trilith"

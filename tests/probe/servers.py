@@ -72,7 +72,9 @@ class Server(Running):
 
     def add_user(self):
         """The key of a user who may only read."""
-        made = trilith("user", "add", "app", "--bucket", "files", "--rights", "read", "--json", **self._place).stdout
+        made = trilith(
+            "user", "add", "app", "--bucket", "files", "--permissions", "read", "--json", **self._place
+        ).stdout
         return itemgetter("access_key", "secret_key")(json.loads(made))
 
     def lacks(self, objects, key=ROOT):

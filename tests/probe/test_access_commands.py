@@ -68,7 +68,9 @@ def test_a_user_with_rights_may_do_that_until_its_key_is_deactivated(cluster: Lo
     as_root = partial(trilith, env={"TRILITH_DIR": str(cluster.folder)})
     as_root("bucket", "add", "box")
     as_root("put", "-", "box/file", input="hello\n")
-    made = json.loads(as_root("user", "add", "reader", "--bucket", "box", "--rights", "read,list", "--json").stdout)
+    made = json.loads(
+        as_root("user", "add", "reader", "--bucket", "box", "--permissions", "read,list", "--json").stdout
+    )
     as_user = partial(trilith, access=cluster.access(), key=(made["access_key"], made["secret_key"]))
     assert as_user("get", "box/file", "-") == "hello\n"
     as_user("ls", "box")

@@ -137,7 +137,9 @@ def test_a_refilled_folder_gets_no_command_and_a_frozen_disk_does_not_count():
     site.put("k")
     with site.stopped():
         site.servers[0].drives[1].erase()
-    found = wait(site.status, lambda found: "is filling" in str(found["reasons"]) and found["state"] == "degraded")
+    found = wait(
+        site.status, lambda found: "is rebuilding the data on" in str(found["reasons"]) and found["state"] == "degraded"
+    )
     assert not [one for one in found["findings"] if one["severity"] == "degraded" and one["command"]]
     site.wait_ok()
     site.servers[0].drives[3].frozen_until = WORLD.now + 30

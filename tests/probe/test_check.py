@@ -26,7 +26,7 @@ pytestmark = pytest.mark.simulated
 
 HORIZON_S = 2.0
 ORPHAN = "ab" * 32
-NOT_READ = "no stored bytes were read; --read verifies them"
+NOT_READ = "the stored bytes were not verified; use --read to verify them"
 
 
 @contextmanager
@@ -105,7 +105,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         repaired = check(folder, "--repair")
         assert repaired.returncode == CommandExit.INCOMPLETE, repaired
         assert repaired.stdout.splitlines()[1:] == [NOT_READ, "4 chunks: 1 lost; 1 object or upload is affected"]
-        assert "2 replicas were made" in repaired.stderr
+        assert "2 replicas were created" in repaired.stderr
         refused = check(folder, "--delete-lost")
         assert refused.returncode == CommandExit.REFUSED
         assert "NotConfirmed: nothing was deleted; --yes goes on" in refused.stderr
@@ -181,7 +181,8 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
             at_once = list(pool.map(check, [folder] * 3))
         assert {(one.returncode, one.stdout) for one in at_once} == {(0, f"{NOT_READ}\n3 chunks: no differences\n")}
         notes = [line for one in at_once for line in one.stderr.splitlines()]
-        assert all(line.startswith("not searched for: orphans") for line in notes), notes  # after the repair above
+        # After the repair above.
+        assert all(line.startswith("the search for orphans was skipped") for line in notes), notes
         mended = check(folder, "--read", "default/b", "--repair")
         assert mended.returncode == 0, mended
         assert mended.stdout.splitlines() == [
@@ -198,5 +199,5 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         )
         unknown = check(folder, "--read", "nowhere")
         assert (unknown.returncode, "NoSuchBucket" in unknown.stderr) == (CommandExit.NOT_FOUND, True), unknown
-        assert "a DIRECTORY goes before --read" in check(folder, "--read", str(folder)).stderr
+        assert "if you meant a cluster directory, put it before --read" in check(folder, "--read", str(folder)).stderr
         assert check(folder, "--read", "default", "--delete-lost").returncode == CommandExit.USAGE

@@ -77,6 +77,6 @@ def test_status_names_a_member_with_wrong_rows_and_the_command_that_replaces_it(
             logs=cluster.logs,
         )
         lines = [line for line in text.splitlines() if wrong.name in line]
-        assert "rows of slot 2 differ: at index" in lines[0], text
+        assert "rows of member 2 differ: at log index" in lines[0], text
         assert f"trilith member replace {wrong.name}" in lines[-1], text
         assert cluster.command("get", "default/key", "-", "--dir", str(folder)).stdout == "data"

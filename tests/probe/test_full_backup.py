@@ -189,10 +189,10 @@ def test_three_hosts_come_back_from_minio_on_one_machine_although_the_restore_is
                     with pytest.raises(subprocess.TimeoutExpired):
                         process.wait(0.01)
                 os.killpg(process.pid, signal.SIGKILL)
-        assert "the restore has not finished" in four.run("status", "--json", code=None).stdout
+        assert "the restore from a backup has not finished" in four.run("status", "--json", code=None).stdout
         assert "all objects have their content" in four.run(*restore, "--dir", new).stdout
         assert_restored(s3, buckets, state, acknowledged)
-    assert "the restore has not finished" not in four.run("status", "--json", code=None).stdout
+    assert "the restore from a backup has not finished" not in four.run("status", "--json", code=None).stdout
     assert two.address not in four.run("disk", "list", "--json")
     assert not any(new.parent.glob(".*"))
     four.run("check")
@@ -206,7 +206,7 @@ def test_one_machine_comes_back_from_a_folder_on_three_hosts(site, tmp_path):
         four.run("class", "add", "ONEZONE_IA", "--disks", "chunk-4,chunk-5,chunk-6", "--copies", "2")
         buckets = populate(four, s3)
         s3("PUT", "/locked/cold", body_of("cold", MIB), storage_class="ONEZONE_IA")
-        user = json.loads(four.run("user", "add", "app", "--bucket", "plain", "--rights", "read", "--json").stdout)
+        user = json.loads(four.run("user", "add", "app", "--bucket", "plain", "--permissions", "read", "--json").stdout)
         state = state_of(s3, buckets)
         acknowledged = back_up_under_changes(four, s3, str(tmp_path))
     four.lose()
@@ -214,7 +214,7 @@ def test_one_machine_comes_back_from_a_folder_on_three_hosts(site, tmp_path):
     stopped = trilith("backup", "restore", tmp_path, one.folder, *options, server=one, code=8)
     with one.invitation("node", "invite", "--hosts", "2") as token:
         join(token, two, three)
-    trilith(*stopped.stderr.rpartition("This continues it: trilith")[2].split(), server=one)
+    trilith(*stopped.stderr.rpartition("To continue it, run: trilith")[2].split(), server=one)
     one.run("check")
     with s3_at(three, root) as s3:
         assert_restored(s3, buckets, state, acknowledged)
@@ -256,5 +256,5 @@ def test_an_interrupted_run_says_so_and_records_its_end(folder, tmp_path, number
         ):
             block_until(lambda: record().running)
             process.send_signal(number)
-            assert "The same command continues it" in process.communicate()[1]
+            assert "Run the same command again to continue" in process.communicate()[1]
         assert (process.returncode, record().running, record().failed.code) == (130, None, "Interrupted")

@@ -175,7 +175,7 @@ def test_a_server_with_one_folder_gains_its_copies_with_its_third_host(site):
         call(client, "PUT", "/minio/admin/v3/set-config-kv", encrypt("minioadmin", line))
 
     def is_safe(facts):
-        is_rewritten = "former protection" not in str(facts.get("protection"))
+        is_rewritten = "previous protection" not in str(facts.get("protection"))
         return (facts.get("copies"), facts.get("bucket_copies")) == (3, [3]) and is_rewritten
 
     one, two, three = site.hosts(3)

@@ -76,7 +76,7 @@ def test_one_member_grows_to_three_and_shrinks_again_while_objects_are_stored(tm
             assert "meta-2 will vote together with the next" in cluster.command("status", *folder, check=False).stdout
             assert "3 members vote, of which 1 may fail" in cluster.command("member", "add", *folder).stderr
             cluster.command("member", "remove", "meta-1", "--yes", *folder)
-            assert "2 members vote, which survive no more" in cluster.command("status", *folder, check=False).stdout
+            assert "2 members vote, which tolerates no more" in cluster.command("status", *folder, check=False).stdout
             cluster.command("member", "remove", "meta-2", "--yes", *folder)
             before = len(stored)
             block_until(lambda: len(stored) > before + 10, logs=cluster.logs)

@@ -50,7 +50,7 @@ def test_objects_follow_the_cluster_key_and_a_backup_needs_the_key_of_its_time(s
             assert not (restored / "cluster.toml").exists()
             assert not (restored / "cluster.key").exists()
         lost = trilith("snapshot", "restore", backup, short_folder / "l", "--lose-encrypted")
-        assert "lost: the objects under the named keys pay" in lost.stderr
+        assert "lost: the objects encrypted with the named keys pay" in lost.stderr
         ports = ("--port", 0, "--admin-port", 0, "--members", 1, "--chunkds", 1)
         trilith("snapshot", "restore", backup, restored, "--cluster-key-file", old_key, *ports)
     with LocalCluster(restored) as site:

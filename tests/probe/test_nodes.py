@@ -138,7 +138,9 @@ def test_nodes_leave_drained_or_lost_and_return(folder: Path) -> None:
         with writing(cluster, "a") as stored:
             block_until(lambda: len(stored) > 10, logs=cluster.logs)
         cluster.down()
-        assert "--chunkds 2 removes none" in cluster.command("up", str(folder), "--chunkds", "2", check=False).stderr
+        assert (
+            "--chunkds 2 cannot remove any" in cluster.command("up", str(folder), "--chunkds", "2", check=False).stderr
+        )
         cluster.command("up", str(folder), "--detach", "--port", "0", "--admin-port", "0", "--chunkds", "5")
         cluster.wait_for_nodes(5)
 
@@ -184,7 +186,7 @@ def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path
         assert "capacity of 300.0 MiB" in cluster.node("set", "chunk-1", "--capacity", "300M")
         block_until(lambda: cluster.status()["chunkds"][0]["bytes_total"] == 300 << 20, logs=cluster.logs)
 
-        assert "at risk: 2 other disks" in cluster.node("set", "chunk-1", "--weight", "0", "--plan")
+        assert "at risk: only 2 other disks" in cluster.node("set", "chunk-1", "--weight", "0", "--plan")
         assert "CannotDrain" in cluster.node("set", "chunk-1", "--weight", "0", check=False)
         cluster.node("set", "chunk-1", "--weight", "0", "--force")
         assert cluster.status()["state"] == "degraded"

@@ -63,7 +63,7 @@ def test_a_host_without_the_folder_of_a_disk_serves_and_names_the_disk(host):
     host.down()
     done = start_without(host, "chunk-2")
     assert done.returncode == CommandExit.INCOMPLETE
-    assert done.stderr.startswith("Trilith serves, but something is missing:\n  chunk-2 ")
+    assert done.stderr.startswith("Trilith is serving requests, but something is missing:\n  chunk-2 ")
     assert str(host.folder / "chunk-2") in done.stderr
     assert Http(host.access())("PUT", "/objects/k", bytes(100_000)).status == 201
     (host.folder / "chunk-2.aside").rename(host.folder / "chunk-2")
@@ -91,7 +91,7 @@ def test_a_role_that_keeps_exiting_is_named_with_its_reason(host, notified, tmp_
     patient(host.folder, Shape(members=1, chunkds=1))
     done = start_without(host, env=with_exiting(role, tmp_path))
     assert done.returncode == (CommandExit.INCOMPLETE if serves else CommandExit.UNAVAILABLE)
-    assert f"{name} keeps exiting, and last ended with code 70 (INTERNAL): out of order; see " in done.stderr
+    assert f"{name} keeps exiting, and last exited with code 70 (INTERNAL): out of order; see " in done.stderr
     assert ("READY=1" in block_until(notified, lambda text: f"{name} keeps exiting" in text)) == serves
 
 

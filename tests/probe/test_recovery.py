@@ -176,7 +176,7 @@ def test_a_backup_fills_in_what_the_last_drive_lacks(operator):
         operator.drive(1, name)
     recover = "trilith recover /srv/trilith --disk /mnt/a --cluster-key-file /media/usb/cluster.key"
     report = operator.type(1, f"{recover} --backup /media/usb/backup", 8)
-    assert "can be filled in from the backup" in report
+    assert "can be restored from the backup" in report
     for name in "efg":
         operator.type(1, f"trilith disk add /mnt/{name} --dir /srv/trilith")
     for line in re.findall(r"^    (\S*trilith (?!disk add).*)", report, re.MULTILINE):

@@ -49,7 +49,7 @@ def remove_disk(site: LocalCluster, name: str) -> str:
     before = log.stat().st_size
     remove_in_use(site.folder / name)
     (site.folder / name).mkdir()
-    ends = f"{name} ended with code 78"
+    ends = f"{name} exited with code 78"
     return block_until(
         lambda: next((line for line in log.read_text()[before:].splitlines() if ends in line), ""), logs=site.logs
     )
@@ -120,12 +120,12 @@ def test_a_disk_with_the_last_valid_replicas_is_not_replaced(site: LocalCluster)
         assert "LastCopies: 3 objects" in refused.stderr
         assert os.listdir(site.folder / "chunk-3") == []
 
-        assert "run this again if chunk-3 does not start by itself" in refused.stderr
+        assert "run this command again if chunk-3 does not start automatically" in refused.stderr
         kept.rename(site.folder / "chunk-3")
         block_until(lambda: all(one["state"] == "ok" for one in site.status()["chunkds"]), logs=site.logs)
         site.command("process", "stop", "chunk-3", "--dir", str(site.folder))
         back = run_proposed(reason)
-        assert (back.returncode, "runs again, on the disk that it had" in back.stdout) == (0, True), back
+        assert (back.returncode, "is running again on its previous disk" in back.stdout) == (0, True), back
         check_objects(site)
         assert run_proposed(refused.stderr).returncode == 0
         block_until(

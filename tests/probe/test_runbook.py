@@ -60,7 +60,7 @@ def lose_disk(cluster: LocalCluster, name: str) -> None:
     (cluster.folder / name).mkdir()
     cluster.signal(name)  # a member notices at its next start
     block_until(
-        lambda: f"{name} ended with code 78" in (cluster.folder / "run" / "supervisor.log").read_text(),
+        lambda: f"{name} exited with code 78" in (cluster.folder / "run" / "supervisor.log").read_text(),
         logs=cluster.logs,
     )
 

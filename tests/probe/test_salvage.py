@@ -76,7 +76,7 @@ def test_an_older_image_of_the_system_drive_frees_nothing(case):
             if case == "given up":
                 trilith("check", folder, "--repair", code=None)
                 assert [{*live_names(disk)} for disk in disks] == stored
-                for mirror in {*re.findall(r"The mirror (/\S+)", status_with(folder, "meta-3 was set back"))}:
+                for mirror in {*re.findall(r"The mirror (/\S+)", status_with(folder, "meta-3 was rolled back"))}:
                     shutil.rmtree(mirror)
                 block_until(lambda: not any(name for disk in disks for name in live_names(disk)), retried=(OSError,))
                 return
@@ -106,7 +106,7 @@ def test_the_advice_of_a_salvage_leads_back_to_the_server(folder, count, has_roo
         block_until(lambda: read_endpoints(folder), retried=(Unavailable,))
         trilith("bucket", "add", "photos", "--versioning", "--dir", folder)
         trilith("bucket", "add", "public", "--access", "public-read", "--dir", folder)
-        trilith("user", "add", "anna", "--bucket", "photos/of-anna", "--rights", "read", "--dir", folder)
+        trilith("user", "add", "anna", "--bucket", "photos/of-anna", "--permissions", "read", "--dir", folder)
         http.s3("PUT", "/photos/31", b"older")
         assert {http.s3("PUT", name, content).status for name, content in objects.items()} == {200}
     for file in (one for name in ("data.mdb", "base", "*.segment") for one in folder.parent.rglob(name)):

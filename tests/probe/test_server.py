@@ -72,12 +72,12 @@ def test_a_healthy_server_has_its_buckets_and_keeps_them_under_a_new_root_key(fo
         assert [http.s3("HEAD", f"/{name}").status for name in names] == [200, 200, 200, 404]
         assert [http("GET", f"/{name}", key=False).status for name in ("open", "closed")] == [200, 403]
         assert http("PUT", "/open/k", b"", key=False).status == 403
-        assert "one copy survive no loss" in command(folder, "status")
+        assert "one copy do not survive the loss of a disk" in command(folder, "status")
         before = on_disk()
         assert http.s3("PUT", "/closed/k", content).status == 200
         assert on_disk() - before <= 1.02 * len(content)
         assert [http.s3("DELETE", target).status for target in ("/photos", "/open?policy=")] == [204, 204]
-        app = json.loads(command(folder, "user", "add", "app", "--bucket", "closed", "--rights", "read", "--json"))
+        app = json.loads(command(folder, "user", "add", "app", "--bucket", "closed", "--permissions", "read", "--json"))
     assert "\nAPI: http://127.0.0.1:" in capfd.readouterr().err
     kms = {"KMS_SECRET_KEY": f"shop-key:{'A' * 43}=", "KMS_AUTO_ENCRYPTION": "on"}
     with server(folder, user="renamed", password="zwei Wörter", DEFAULT_BUCKETS=buckets, **kms) as http:
@@ -205,7 +205,7 @@ def test_a_certificate_does_not_open_a_server_on_loopback():
     with site.stopped():
         site.servers[0].command.append("--address=127.0.0.1:9100")
     site.servers[0].running.wait_for("Trilith is ready")
-    assert "its S3 port stays as it is" in site.run("certificate", "renew", "s3.example.com")
+    assert "its S3 port stays unchanged" in site.run("certificate", "renew", "s3.example.com")
     assert not load(site.folder / "cluster.toml").s3.public_listen
     site.run("settings", "set", "s3.public_listen=0.0.0.0")
     assert "Clients: https://s3.example.com:9100" in site.run("certificate", "list")

@@ -190,9 +190,14 @@ def test_a_growth_shows_no_problem_and_promises_no_protection_too_early():
         one["text"] for found, _ in readings for one in found if one["severity"] == "degraded" and not one["passing"]
     }
     assert not problems, problems
-    early = {line for found, lines in readings if "No drive may be lost yet" in str(found) for line in lines}
+    early = {
+        line
+        for found, lines in readings
+        if "The loss of a drive cannot be tolerated yet" in str(found)
+        for line in lines
+    }
     assert {line for line in early if line.startswith("survives")} == {
-        "survives the loss of any one of four drives, once the work in progress has ended"
+        "survives the loss of any one of four drives, once the work in progress has finished"
     }
 
 
@@ -201,12 +206,12 @@ def test_a_refill_advises_nothing_that_the_server_does_itself():
     (site := Site()).start(drives=4)
     site.put("large", 2 * MIB)
     (server := site.servers[0]).drives[1].erase()
-    server.running.wait_for("is filling")
+    server.running.wait_for("is rebuilding the data on")
     site.wait_ok()
     assert "trilith member" not in server.running.said
     with site.stopped():
         server.drives[2].erase()
-    readings = [found for found, _ in readings_until_ok(site) if "is filling" in str(found)]
+    readings = [found for found, _ in readings_until_ok(site) if "is rebuilding the data on" in str(found)]
     assert readings
     assert not {one["command"] for found in readings for one in found} - {""}
 

@@ -92,7 +92,7 @@ def test_a_start_without_a_steward_warns_that_nothing_frees_disk_space(cluster: 
     block_until(lambda: cluster.pid("steward-1") is not None, logs=cluster.logs)
 
 
-@pytest.mark.parametrize(("node", "message"), [("api-1", "is no steward"), ("steward-9", "no node is called")])
+@pytest.mark.parametrize(("node", "message"), [("api-1", "is not a steward"), ("steward-9", "no node is called")])
 def test_only_a_configured_steward_starts(cluster: LocalCluster, node: str, message: str) -> None:
     command = role_command("api.steward", cluster.folder / FILE_NAME, node)
     done = subprocess.run(command, capture_output=True, text=True, check=False)

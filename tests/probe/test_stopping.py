@@ -165,7 +165,8 @@ def test_a_stop_wins_over_a_restart_that_a_client_has_asked_for(names):
 @pytest.mark.parametrize("others", ["off", "stopped"])
 def test_a_host_that_starts_without_a_quorum_stops_in_order(others):
     (site := Site()).start(hosts=3)
-    wait(lambda: site.servers[0].running.said.count("has ended, as requested") == 2)  # the members that have moved
+    # The members that have moved.
+    wait(lambda: site.servers[0].running.said.count("was stopped and removed, as requested") == 2)
     for server in site.servers:
         server.cut_power()
     for server in site.servers[: 1 if others == "off" else 3]:
@@ -189,7 +190,7 @@ def test_down_names_the_roles_that_did_not_stop_in_order():
     site.fail_in("api-1", Writer, "finish")
     site.servers[0].signal("steward-1", signal.SIGSTOP)
     warned = site.run("down").stderr
-    assert sorted(re.findall(r"warning: (\S+) did not stop in order", warned)) == ["api-1", "steward-1"]
+    assert sorted(re.findall(r"warning: (\S+) did not shut down cleanly", warned)) == ["api-1", "steward-1"]
     site.launch(site.servers[0])
     site.wait_ok()
     assert not site.run("down").stderr

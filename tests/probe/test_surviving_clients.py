@@ -173,7 +173,7 @@ def test_a_bad_setting_costs_one_api_process_and_its_correction_reaches_all(site
     names = {server: server.node("api") for server in site.servers}
     before = pids()
     two.run("settings", "set", "s3.public_listen=192.0.2.77", "--no-wait")
-    wait_for("the restarts follow after a healthy start of api-1")
+    wait_for("they will be restarted once api-1 has started and is healthy")
     wait(lambda: three.status()["reasons"], lambda found: "cannot listen" in str(found), timeout_s=180)
     assert [new == old for new, old in zip(pids(), before, strict=True)] == [False, True, True]
     two.run("settings", "set", "s3.public_listen=0.0.0.0", f"s3.public_url=https://{one.address}:9000")

@@ -52,7 +52,7 @@ def test_a_takeover_gives_no_false_answer_survives_a_kill_and_changes_no_file(fo
             assert "is not finished" in output("ls", "--dir", drive)
         finally:
             kill_all(first.process.pid)
-    assert "continues it" in output("up", drive)
+    assert "to continue it" in output("up", drive)
     with Service(TRILITH, drives, VARIABLES, port=first.port) as second:
         assert_served(second.ready(), facts_in(folder))
         assert f"MinIO's files are still in {drive}." in output("status", drive)
@@ -105,7 +105,7 @@ def test_a_move_survives_a_kill_and_leaves_only_the_settings_of_minio(folder, la
         finally:
             kill_all(first.process.pid)
     plan = CliRunner().invoke(main, ["import", "minio", str(drive), "--plan"], env=VARIABLES)
-    assert "it continues a move that is not finished" in plan.output
+    assert "to resume an unfinished move" in plan.output
     assert "Keep .trilith, which has the only copy" in output("ls", "--dir", drive)
     with Service(TRILITH, drives, VARIABLES) as second:
         assert_served(
@@ -113,7 +113,7 @@ def test_a_move_survives_a_kill_and_leaves_only_the_settings_of_minio(folder, la
             facts_in(folder),
             lambda *name: not is_plain or (name[0] in BUCKETS and name not in IMPOSSIBLE),
         )
-        assert "the move has left MinIO's settings" in output("status", drive)
+        assert "the takeover has left MinIO's settings" in output("status", drive)
     assert {one.name for one in drive.iterdir()} == {".minio.sys", ".trilith"}
 
 

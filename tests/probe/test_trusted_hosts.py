@@ -36,7 +36,7 @@ def test_the_register_starts_while_a_host_is_down_and_the_first_host_is_locked_o
     two.wait_ok()
     start_the_register(one, two, three)
     one.run("put", data := site.file("data", random_bytes(300_000)), "default/kept")
-    user = json.loads(one.run("user", "add", "app", "--bucket", "default", "--rights", "read", "--json").stdout)
+    user = json.loads(one.run("user", "add", "app", "--bucket", "default", "--permissions", "read", "--json").stdout)
     replace_the_first_host(one, two, four)
     change_all_that_hosts_share(site, one, two, three, four)
     get = ("get", "default/kept", read := site.mode.root / "read", "--endpoint", "http://127.0.0.1:9000")
@@ -92,8 +92,8 @@ def change_all_that_hosts_share(site, one, two, three, four):
     assert f"not yet on {three.address}" in four.run("key", "rotate-root", "--revoke").stderr
     two.run("cluster-key", "rotate")
     refusal = two.run("cluster-key", "remove", "--end-sessions", code=None).stderr
-    assert f"KeyInUse: {three.address} may still encrypt with a former key; start or remove it first\n" in refusal
-    assert f"{three.address} has not received the present cluster key, root key" in notes(two)
+    assert f"KeyInUse: {three.address} may still encrypt with a previous key; start or remove it first\n" in refusal
+    assert f"{three.address} has not received the current cluster key, root key" in notes(two)
     four.run("certificate", "set", *files)
     four.run("settings", "set", "s3.region=eu-west-1")
     wait(lambda: two.pids().get(api) not in (None, pid))

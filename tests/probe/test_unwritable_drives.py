@@ -171,7 +171,7 @@ def test_read_only_drives_serve_all_that_was_acknowledged_before_a_kill(drives, 
     block_until(lambda: drives.remount("ro", *folders) is None, retried=(subprocess.CalledProcessError,))
     with server.running():
         server.check_read_only()
-        server.command.wait_for("serves, but")
+        server.command.wait_for("is serving requests, but")
         drives.remount("rw", *folders)
         server.wait_for_writes()
 
@@ -214,7 +214,7 @@ def test_reads_go_on_when_file_systems_abort(drives, count):
         block_until(lambda: server.probe("cluster/read") == 200)
         server.check_reads()
         if count == 1:
-            server.command.wait_for("serves, but")
+            server.command.wait_for("is serving requests, but")
 
 
 def test_the_first_drive_aborts_and_is_replaced_and_its_backup_fits_one_folder(drives, tmp_path):
@@ -253,7 +253,7 @@ async def test_an_aborted_file_system_reaches_the_webhook(drives, count, nursery
             assert str(texts).count("Problem:") == 1
             assert (server.probe("status"), server.probe("ready")) == (503, 503 if count == 1 else 200)
             assert f"{count - 1} of {count} disk" in run("status")
-            assert count > 1 or "does not mend its drive" in run("process", "restart", "chunk-1", "--force")
+            assert count > 1 or "its drive is still faulty" in run("process", "restart", "chunk-1", "--force")
             text = run("report", "-")
             assert "file system has stopped" in text
             assert ROOT[1] not in text

@@ -108,7 +108,7 @@ def test_an_invalid_configuration_is_explained_and_does_not_prevent_down(small: 
     text = file.read_text()
     for wrong, message in (
         (text + "\n[timings]\nheartbeet_s = 1.0\n", "heartbeat_s"),
-        (text.replace('name = "meta-1"', 'name = "supervisor"'), "not 'supervisor'"),
+        (text.replace('name = "meta-1"', 'name = "supervisor"'), "'supervisor' is reserved"),
         (text.replace("127.0.0.1:0", "0.0.0.0:0"), "--insecure-listen"),
     ):
         file.write_text(wrong)
@@ -184,7 +184,7 @@ def test_https_needs_a_readable_key(small: LocalCluster, tmp_path: Path) -> None
     with_api(small, tls_cert=cert, tls_key=str(tmp_path / "none.key"))
     done = small.command("up", str(small.folder), "--detach", "--port", "0", "--admin-port", "0", check=False)
     assert done.returncode == 5
-    assert "api-1 ended with code 78 (CONFIG) and is not restarted: tls_cert" in done.stderr
+    assert "api-1 exited with code 78 (CONFIG) and is not restarted: tls_cert" in done.stderr
     assert "StartFailed" in done.stderr
     assert pids_of(small) == {}
     with_api(small, tls_cert=cert, tls_key=key)

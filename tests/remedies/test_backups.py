@@ -75,7 +75,7 @@ def test_no_host_starts_a_scheduled_backup(site):
     site.follow()
 
 
-@mends("backups", "is not finished", "backup add")
+@mends("backups", "did not finish", "backup add")
 def test_old_runs_were_not_removed(site):
     site.start()
     block_removals(site, folder := back_up(site, "--every=1d", "--keep=1")).unlink()
@@ -83,7 +83,7 @@ def test_old_runs_were_not_removed(site):
     assert len([*folder.glob("*/runs/*")]) == 1
 
 
-@mends("backups", "that no disk could serve", "backup add")
+@mends("backups", "that could not be read from any disk", "backup add")
 def test_a_disk_was_down_during_a_backup(site):
     site.start()
     folder = back_up(site, "--every=1d")
@@ -119,7 +119,7 @@ def test_a_schedule_repeats_a_removal_without_a_further_run():
     (site := Site()).start()
     lock = block_removals(site, folder := back_up(site, "--every=1d", "--keep=1"))
     newest = max(folder.glob("*/runs/*"), key=lambda file: file.stat().st_mtime_ns)
-    site.problem("is not finished", "backup add")
+    site.problem("did not finish", "backup add")
     lock.unlink()
     site.wait_ok()
     assert [*folder.glob("*/runs/*")] == [newest]
@@ -160,7 +160,11 @@ def lose_server(site, drives, *commands):
     restore = "backup", "restore", folder, "--server", *volumes, "--cluster-key-file", key
     with site.stopped(starts=False):
         for drive in server.drives:
-            assert drives == 1 or drive is server.drives[0] or "has data of a cluster" in site.run(*restore, code=1)
+            assert (
+                drives == 1
+                or drive is server.drives[0]
+                or "already contains data of a cluster" in site.run(*restore, code=1)
+            )
             drive.erase()
     return body, folder, restore
 
@@ -207,7 +211,7 @@ def test_a_server_goes_back_to_a_backup_of_its_metadata(drives):
     assert site.http.s3("GET", "/files/later").status == 404
 
 
-@mends("replicas", "the restore has not finished", "backup restore")
+@mends("replicas", "the restore from a backup has not finished", "backup restore")
 def test_a_server_is_started_on_an_unfinished_restore(site):
     async def refuse(*_given, **_named):
         raise Unavailable("DiskFailed", "it has failed")
@@ -224,7 +228,7 @@ def test_a_server_is_started_on_an_unfinished_restore(site):
 @pytest.mark.simulated
 @pytest.mark.parametrize(
     ("drives", "option", "default"),
-    [(4, "--server", "the coding 2+2"), (2, "--disk", "2 copies"), (4, "--disk", "the coding 2+2")],
+    [(4, "--server", "erasure coding 2+2"), (2, "--disk", "2 copies"), (4, "--disk", "erasure coding 2+2")],
 )
 def test_a_server_that_is_restored_onto_more_drives_survives_the_loss_of_one(drives, option, default):
     body, _, restore = lose_server(site := Site(), 1)

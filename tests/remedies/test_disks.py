@@ -99,7 +99,7 @@ def test_a_drive_of_a_server_fails_and_is_repaired():
     site.wait_ok()
 
 
-@mends("disks", "is new disk", "disk replace")
+@mends("disks", "has a new disk that is not in use", "disk replace")
 def test_a_daemon_has_a_disk_that_is_not_in_use(site):
     start(site)[2].erase()
     site.problem("is gone", "disk replace")
@@ -164,7 +164,7 @@ def test_garbage_waits_for_a_disk(site):
     start(site, timings=QUICK_GARBAGE)[1].free_bytes = NEARLY_FULL
     site.fail_in("chunk-3", Store, "delete", OSError(errno.EIO, "Input/output error"))
     site.http.s3("DELETE", "/files/k")
-    assert "waits for chunk-3" in site.problem()["text"]
+    assert "is waiting for chunk-3" in site.problem()["text"]
     assert "chunk-3" in site.follow()
     site.run("process", "restart", "chunk-3")
 
@@ -219,7 +219,7 @@ def test_a_server_on_small_drives_is_never_ready_and_keeps_the_date_of_that_find
     while not any(line.startswith("Trilith ") for line in said):
         assert site.status()["state"] in ("silent", "unavailable")
         time.sleep(0.05)
-    assert "Trilith serves, but something is missing:" in said
+    assert "Trilith is serving requests, but something is missing:" in said
     assert "Trilith is ready." not in said
     before = dates()
     for drive in site.servers[0].drives:
@@ -279,13 +279,13 @@ def test_there_are_fewer_disks_than_copies(site):
     site.follow(NEW_FOLDER=new_folder(site))
 
 
-@mends("replicas", "has not counted them yet", "check --repair")
+@mends("replicas", "has not scanned them yet", "check --repair")
 def test_a_replaced_disk_is_empty(site):
     start(site)[2].erase()
     without_steward(site, lambda: site.follow(finding=site.problem("is gone", "disk replace")))
 
 
-@mends("repair", "the repair does not advance", "process restart")
+@mends("repair", "the repair is making no progress", "process restart")
 def test_the_repair_hangs(site):
     report.STALLED_S = 10
     drives = start(site)
@@ -393,7 +393,7 @@ def test_the_drive_of_the_mirror_hangs(site):
     assert "/disk" in site.follow()
 
 
-@mends("mirrors", "was set back", "recover --from")
+@mends("mirrors", "was rolled back", "recover --from")
 def test_the_folders_of_the_members_are_set_back(site):
     site.start(command="up", drives=3)
     site.servers[0].running.wait_for("is ready")
@@ -444,14 +444,14 @@ def recover(site, lost=(), code=0):
     site.run("recover", site.folder, "--yes", code=code)
 
 
-@mends("disks", "is missing since the restore", "disk remove")
+@mends("disks", "has been missing since the restore", "disk remove")
 def test_a_disk_is_missing_after_a_recovery(site):
     drives = start(site, drives=4)
     recover(site, [drives[2 if site.status()["members"][0]["mirror"]["disk"] == "chunk-4" else 3]], code=8)
     site.follow("--yes")
 
 
-@mends("pause", "none is freed during the pause", "resume")
+@mends("pause", "none is freed while the cluster is paused", "resume")
 def test_a_recovered_cluster_runs_out_of_space(site):
     drives = start(site)
     recover(site)
@@ -459,7 +459,7 @@ def test_a_recovered_cluster_runs_out_of_space(site):
     site.follow("--yes")
 
 
-@mends("replicas", "the restore has not finished", "backup restore")
+@mends("replicas", "the restore from a backup has not finished", "backup restore")
 def test_a_restore_is_interrupted(site):
     site.start()
     body, saved, server = site.put("k", MIB), new_folder(site), site.servers[0]
@@ -495,5 +495,5 @@ def test_a_server_finds_no_fault_with_a_replacement_that_its_owner_runs():
     prepare = Replacement._prepare
     Replacement._prepare = lambda *given: time.sleep(20) or prepare(*given)  # the server notices the lost folder
     site.run("member", "replace", "meta-3", "--yes")
-    assert "could not fill" not in site.run("status", code=None)
+    assert "could not rebuild" not in site.run("status", code=None)
     site.wait_ok()

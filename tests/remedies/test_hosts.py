@@ -221,7 +221,7 @@ def test_the_directory_cannot_be_used(site):
 @pytest.mark.simulated
 def test_the_status_leads_a_grown_server_to_three_copies():
     def advice():
-        return [one for one in site.status()["findings"] if "could keep three copies" in one["text"]]
+        return [one for one in site.status()["findings"] if "enough hosts for three copies" in one["text"]]
 
     (site := Site()).start(hosts=3)
     (site.folder / APPLIED_VARIABLES_FILE).touch()
@@ -255,7 +255,7 @@ def test_a_host_that_is_added_to_the_list_is_a_problem_until_it_joins_but_not_on
     assert (finding["severity"], finding["host"], finding["command"]) == ("degraded", names[3], "")
     site.file("hosts", "")
     assert site.status()["state"] == "degraded"
-    wait(lambda: "lets no other host join" in str(site.status()["reasons"]), timeout_s=20)
+    wait(lambda: "cannot let other hosts join" in str(site.status()["reasons"]), timeout_s=20)
     site.file("hosts", "# our hosts\r\n" + "".join(f"{name}  # in the rack\r\n" for name in names))
     new, first = site.new_server(), site.servers[0]
     new.command = [str(word).replace(first.host.name, new.host.name) for word in first.command]
@@ -278,7 +278,7 @@ def test_a_grown_server_keeps_the_copies_that_its_owner_chooses():
     assert [one["copies"] for one in shown] == [3, 2]
     site.run("settings", "set", "copies=2")
     site.wait_ok()
-    assert "could keep three copies" not in str(site.status()["findings"])
+    assert "enough hosts for three copies" not in str(site.status()["findings"])
 
 
 @pytest.mark.simulated

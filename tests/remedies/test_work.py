@@ -71,7 +71,7 @@ def begin_restore(site):
     site.run("bucket", "restore", "files", "--to", "good", "--yes", "--no-wait")
 
 
-@mends("jobs", "it does not advance", "process restart")
+@mends("jobs", "it is making no progress", "process restart")
 def test_a_job_hangs(site):
     start_hanging(site, "bucket_jobs")
     begin_restore(site)
@@ -79,25 +79,25 @@ def test_a_job_hangs(site):
     wait(lambda: site.http.s3("GET", "/files/k").status == 200)
 
 
-@mends("jobs", "it waits", "job show")
+@mends("jobs", "it is blocked", "job show")
 def test_a_job_waits_for_a_disk(site):
     start_hanging(site, "bucket_jobs")
     begin_restore(site)
     Nodes.is_settled = lambda _nodes: False  # as while daemons keep restarting
     site.run("process", "stop", "chunk-1", "--force")
     site.run("process", "restart", "steward-1")
-    assert "do not respond" in site.follow()
+    assert "are not responding" in site.follow()
     site.run("process", "start", "chunk-1")
 
 
-@mends("inventory", "does not advance", "process restart")
+@mends("inventory", "is making no progress", "process restart")
 def test_an_inventory_hangs(site):
     start_hanging(site, "inventory")
     site.run("inventory", "add", "files", "files/reports")
     site.follow()
 
 
-@mends("inventory", "waits", "inventory list")
+@mends("inventory", "is blocked", "inventory list")
 def test_an_inventory_waits_for_a_disk(site):
     site.start(limits={"inline_bytes": 0})
     site.put("k")
@@ -107,14 +107,14 @@ def test_an_inventory_waits_for_a_disk(site):
     site.run("process", "start", "chunk-1")
 
 
-@mends("rewrites", "it does not advance", "process restart")
+@mends("rewrites", "it is making no progress", "process restart")
 def test_a_rewrite_hangs(site):
     start_hanging(site, "rewriting")
     site.run("bucket", "set", "files", "--encrypt", "--existing")
     site.follow()
 
 
-@mends("rewrites", "it waits", "bucket show")
+@mends("rewrites", "it is blocked", "bucket show")
 def test_a_rewrite_waits_for_its_key(site):
     start_hanging(site, "rewriting")
     site.run("kms", "add", "pay")
@@ -131,7 +131,7 @@ def encrypt(site):
     site.put("sealed")
 
 
-@mends("encryption", "rewrapping does not advance", "process restart")
+@mends("encryption", "rewrapping after a key rotation is making no progress", "process restart")
 def test_rewrapping_hangs(site):
     start_hanging(site, "rewrapping")
     encrypt(site)
@@ -150,7 +150,7 @@ def test_a_host_has_a_wrong_cluster_key(site):
     file.write_text(right)
 
 
-@mends("encryption", "ends at", "kms list")
+@mends("encryption", "expires at", "kms list")
 def test_a_token_for_vault_ends_soon(site):
     """The simulator has no Vault, so the test gives the result of the probe."""
 
@@ -182,14 +182,14 @@ def test_a_target_refuses_events(site):
     hook.respond = lambda _posted: 200
 
 
-@mends("notifications", "nothing is delivered", "process restart")
+@mends("notifications", "nothing is being delivered", "process restart")
 def test_the_delivery_of_events_hangs(site):
     start_hanging(site, "subscriptions")
     notify(site, 200)
     site.follow()
 
 
-@mends("feeds", "refuses changes", "target list")
+@mends("feeds", "rejects writes", "target list")
 def test_a_target_blocks_a_bucket(site):
     site.start(limits={"feed_bytes_max": 1000})
     hook = notify(site, 503, "--block-writes")
@@ -227,7 +227,7 @@ def test_a_target_refuses_a_version(site):
     site.run("bucket", "set", "far", "--quota", "1G")
 
 
-@mends("replication", "it does not advance", "process restart")
+@mends("replication", "it is making no progress", "process restart")
 def test_replication_hangs(site):
     start_hanging(site, "replication")
     replicate(site)

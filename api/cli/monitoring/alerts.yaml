@@ -104,7 +104,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Lifecycle scans are stalled or take more than a day, so objects expire late. Check that a steward is running, and read its log.
-          runbook_url: docs/lifecycle.md#watch-it
+          runbook_url: docs/lifecycle.md#monitor-lifecycle-scans
       - alert: TrilithGarbageBehind
         expr: max without (instance) (trilith_garbage_oldest_due_seconds) > 86400
         for: 5m
@@ -118,7 +118,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The scrub of a disk is more than two days behind, so corrupt replicas are found late. Add disks, or raise timings.chunk_scrub_s.
-          runbook_url: docs/disks.md#lost-and-corrupt-replicas
+          runbook_url: docs/disks.md#bit-rot-and-self-healing
       - alert: TrilithSnapshotsLate
         expr: >-
           max without (instance) (trilith_snapshots_late_seconds) > 300
@@ -127,7 +127,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A scheduled snapshot is {{ $value | humanizeDuration }} late. `trilith status` shows the bucket. Check that a steward is running, and read its log."
-          runbook_url: docs/snapshots.md#take-snapshots-by-a-schedule
+          runbook_url: docs/snapshots.md#scheduled-snapshots
       - alert: TrilithNotificationsLate
         expr: >-
           max without (instance) (trilith_notification_lag_seconds) > 300
@@ -153,7 +153,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Undelivered changes use at least half of the size limit of the change feeds. At the limit, a target misses changes or its bucket refuses writes. Fix or remove the lagging target.
-          runbook_url: docs/events.md#retention-and-the-cap
+          runbook_url: docs/events.md#retention-and-size-limit
       - alert: TrilithReplicationBehind
         expr: >-
           (max without (instance) (trilith_replication_lag_seconds) > 3600
@@ -164,14 +164,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The target {{ $labels.target }} is missing object versions of the bucket {{ $labels.bucket }}. `trilith replication list {{ $labels.bucket }}` shows why.
-          runbook_url: docs/replication.md#watch-it
+          runbook_url: docs/replication.md#monitor-replication
       - alert: TrilithNoBackup
         expr: max without (instance) (trilith_backup_exists) == 0 and max without (instance) (trilith_objects) > 0
         for: 2h
         labels: {severity: warning}
         annotations:
           summary: The cluster has objects and no full backup. Schedule one with `trilith backup add FOLDER --full --every 1d`.
-          runbook_url: docs/backup.md#watch-backups
+          runbook_url: docs/backup.md#monitor-backups
       - alert: TrilithBackupOld
         expr: >-
           (max without (instance) (trilith_backup_age_seconds > 2 * trilith_backup_interval_seconds)
@@ -182,7 +182,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The last good backup is {{ $value | humanizeDuration }} old. `trilith status` shows its destination and the last error."
-          runbook_url: docs/backup.md#watch-backups
+          runbook_url: docs/backup.md#monitor-backups
       - alert: TrilithPaused
         expr: max without (instance) (trilith_paused) == 1
         for: 2h
@@ -251,7 +251,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} chunks are under-replicated, and repair is making no progress. Start the disks and the steward that `trilith status` lists as down, or add a disk."
-          runbook_url: docs/disks.md#lost-and-corrupt-replicas
+          runbook_url: docs/disks.md#bit-rot-and-self-healing
       - alert: TrilithReplicasCrowded
         expr: max without (instance) (trilith_crowded_chunks + trilith_wrong_zone_disks) > 0
         for: 1h
@@ -265,7 +265,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.disk }} has {{ $value }} corrupt replicas that have not been repaired. Check the disk, and replace it if it has errors."
-          runbook_url: docs/disks.md#lost-and-corrupt-replicas
+          runbook_url: docs/disks.md#bit-rot-and-self-healing
       - alert: TrilithErrors
         expr: >-
           sum without (instance, process, operation, status, error) (rate(trilith_http_requests_total{status=~"5.."}[5m]))

@@ -198,7 +198,7 @@ class Users:
         with refused_as(
             "LevelTooLow",
             "InvalidArgument",
-            f"{message}; add another user instead, with permissions on buckets or with --no-rights",
+            f"{message}; add another user instead, with permissions on buckets or with --no-permissions",
         ):
             await commit(self._meta, command, call)
         self._keyring.forget()

@@ -133,7 +133,7 @@ def rotation_advice() -> str:
         "  then the old one: trilith cluster-key remove --end-sessions\n"
         "  then named keys:  trilith kms rotate NAME\n"
         "  then users' keys: trilith key add USER, and trilith key remove ACCESS_KEY\n"
-        "  the certificate:  trilith certificate renew --new-authority, or trilith certificate set for your own\n"
+        "  the certificate:  trilith certificate renew --new-ca, or trilith certificate set for your own\n"
         "If you create a new CA, each client must fetch its certificate, and each edge needs a new token.\n"
         "If the hosts run trilith autojoin, also put a new secret into its file on each remaining host."
     )

@@ -46,7 +46,7 @@ async def test_a_profile_from_either_port_serves_the_commands_of_both() -> None:
     assert "TwoClusters" in (await trilith("--profile", "work", "ls", "--dir", "data", code=1)).stderr
     await trilith("profile", "remove", "work")
     assert (profiles.names(), profiles.default()) == (["127.0.0.1"], "")
-    assert "there are: 127.0.0.1" in (await trilith("--profile", "work", "ls", code=1)).stderr
+    assert "the profiles are: 127.0.0.1" in (await trilith("--profile", "work", "ls", code=1)).stderr
 
 
 async def test_the_operator_port_is_used_only_if_it_responds_as_that_port() -> None:

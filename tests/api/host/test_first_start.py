@@ -94,18 +94,18 @@ def test_a_disk_with_other_files_is_refused_and_keeps_them(tmp_path: Path) -> No
     ("given", "address", "listen"),
     [
         ({}, "", "127.0.0.1"),
-        ({"former_listen": "127.0.0.1"}, "", "127.0.0.1"),
-        ({"former_listen": "10.0.0.1"}, "10.0.0.1", "127.0.0.1"),
-        ({"former_listen": "10.0.0.1", "transport": "tcp", "members": "5", "chunkds": 2}, "10.0.0.1", "127.0.0.1"),
-        ({"former_listen": "10.0.0.1", "transport": "unix"}, "", "10.0.0.1"),
-        ({"former_listen": "10.0.0.1", "insecure_listen": True}, "", "10.0.0.1"),
-        ({"former_listen": "0.0.0.0"}, "", "0.0.0.0"),
+        ({"legacy_listen": "127.0.0.1"}, "", "127.0.0.1"),
+        ({"legacy_listen": "10.0.0.1"}, "10.0.0.1", "127.0.0.1"),
+        ({"legacy_listen": "10.0.0.1", "transport": "tcp", "members": "5", "chunkds": 2}, "10.0.0.1", "127.0.0.1"),
+        ({"legacy_listen": "10.0.0.1", "transport": "unix"}, "", "10.0.0.1"),
+        ({"legacy_listen": "10.0.0.1", "insecure_listen": True}, "", "10.0.0.1"),
+        ({"legacy_listen": "0.0.0.0"}, "", "0.0.0.0"),
         ({"listen": "10.0.0.1"}, "", "10.0.0.1"),
         ({"address": "10.0.0.1", "listen": "0.0.0.0", "insecure_listen": True}, "10.0.0.1", "0.0.0.0"),
     ],
 )
 def test_listen_of_init_keeps_both_meanings(given: dict[str, object], address: str, listen: str) -> None:
-    unset = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen", "former_listen"))
+    unset = dict.fromkeys(("members", "chunkds", "apis", "transport", "port", "admin_port", "listen", "legacy_listen"))
     shape = host_spec(Path(), unset | {"insecure_listen": False} | given).shape()
     assert (shape.address, shape.listen, shape.public) == (address, listen, None)
     transport, chunkds = ("tcp", 1) if address else ("unix", 3)

@@ -138,7 +138,9 @@ async def test_all_rights_in_the_account_lead_to_none_of_an_administrator() -> N
             (owner, "PutUserPermissionsBoundary", {"UserName": "bounded", "PermissionsBoundary": granting}),
             (delegate, "AttachUserPolicy", {"UserName": "puppet", "PolicyArn": granting}),
         ):
-            assert "would give rights" in refused(await person.iam(action, **given), 403, "AccessDenied")["message"]
+            assert (
+                "would grant permissions" in refused(await person.iam(action, **given), 403, "AccessDenied")["message"]
+            )
         await owner.done("DeleteUserPermissionsBoundary", UserName="puppet")
 
 

@@ -160,6 +160,6 @@ async def test_grants_differ_by_bucket_and_a_change_names_the_policies_that_stay
         rule = SetInlinePolicy(Entity("user", "", "app"), "Wide", wide)
         await cluster.apps.meta.commit(rule, deadline=trio.current_time() + 60)
         changed = await operator(cluster, "PUT", "/users/app", {"grants": grants[:1]})
-        assert changed.headers["x-warning"] == "app keeps the rights of policy Wide"
+        assert changed.headers["x-warning"] == "app keeps the permissions from policy Wide"
         (user,) = (await operator(cluster, "GET", "/users?details=true")).json["users"]
         assert user["grants"] == grants[:1]

@@ -196,7 +196,7 @@ async def test_check_finds_a_missing_row_of_rules():
     rows = site.meta.state.rows
     assert compare(rows).lifecycle == []
     rows.delete(bucket_key(1, 1, Kind.LIFECYCLE_SCAN))
-    assert compare(rows).lifecycle == ["the LIFECYCLE_SCAN row of bucket 1 is missing"]
+    assert compare(rows).lifecycle == ["the lifecycle metadata row LIFECYCLE_SCAN of the bucket with id 1 is missing"]
 
 
 async def test_a_locked_version_goes_after_its_retention_in_real_days_however_short_the_day_of_rules_is():

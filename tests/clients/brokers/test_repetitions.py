@@ -104,7 +104,7 @@ async def test_subscribers_get_no_repetitions_while_nats_has_no_stream(nats, mon
         reader = trio.SSLStream(stream, tls, server_hostname="127.0.0.1")
         await received(f"CONNECT {json.dumps({'user': USER, 'pass': PASSWORD})}\r\nSUB events 1\r\n")
         keys = await write(site, "k", 1)
-        await site.delivery(lambda one: "no stream of JetStream takes" in (one.get("error") or ""))
+        await site.delivery(lambda one: "no JetStream stream captures" in (one.get("error") or ""))
         assert await received() == 1
         await trio.to_thread.run_sync(nats.declare)
         await site.delivery(lambda one: not one["lag"])
@@ -119,7 +119,7 @@ async def test_a_stream_without_acknowledgements_is_named_and_gets_no_repetition
     monkeypatch.setattr("api.core.events.senders.nats.BROKER_WAIT_S", 3.0)
     await trio.to_thread.run_sync(set_no_ack, True)
     async with connect(nats.destination) as sender:
-        for number, cause in enumerate(("no stream has acknowledged", "the stream events has no_ack")):
+        for number, cause in enumerate(("no stream has acknowledged", "the stream events has the option no_ack")):
             with pytest.raises(Unavailable, match=cause):
                 await sender.send(Message(str(number), "k", b"%d" % number))
         await trio.to_thread.run_sync(set_no_ack, False)
@@ -152,7 +152,7 @@ async def test_a_memory_alarm_is_named_and_multiplies_neither_connections_nor_ev
     async with notifying(rabbit, one=rabbit.url) as site:
         await trio.to_thread.run_sync(rabbit.control, "set_vm_memory_high_watermark", "0.00001")
         keys = await write(site, "alarm", 5)
-        await degraded_by(site, "the broker blocks all publishers (low on memory); free its memory")
+        await degraded_by(site, "the broker blocks all publishers (low on memory); free some memory")
         assert (await trio.to_thread.run_sync(rabbit.control, "list_connections", "state")).split() == ["blocked"]
         await trio.to_thread.run_sync(rabbit.control, "set_vm_memory_high_watermark", "0.6")
         await site.delivery(lambda one: not one["lag"])
@@ -186,5 +186,5 @@ async def test_a_stream_that_nats_does_not_list_gets_the_events_after_a_pause(na
     async with notifying(nats, one=nats.url) as site:
         known.missing_until = time.monotonic() + 5  # as after a missed acknowledgement
         keys = await write(site, "k", 1)
-        await site.delivery(lambda one: "no stream of JetStream takes" in (one.get("error") or ""))
+        await site.delivery(lambda one: "no JetStream stream captures" in (one.get("error") or ""))
         await until(partial(copies, nats, keys), lambda found: found == [1])

@@ -90,7 +90,7 @@ def test_a_server_of_another_authority_gets_nothing(broker, tmp_path):
 
 
 def test_a_message_that_nothing_stores_is_not_sent(broker):
-    reason = {Nats: "no stream .* other", Kafka: "topic other", RabbitMq: "no queue has the name 'other'"}
+    reason = {Nats: "no JetStream stream .* other", Kafka: "topic other", RabbitMq: "no queue has the name 'other'"}
     with pytest.raises(Unavailable, match=reason[type(broker)]):
         send(replace(broker.destination, url=re.sub("events", "other", broker.url)), b'"nowhere"')
 

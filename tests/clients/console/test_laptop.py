@@ -68,7 +68,7 @@ def browse(host: int, key: dict[str, str], *arguments: str) -> None:
 
 def test_disks_are_drained_and_removed_from_a_machine_that_is_no_host(hosts, tmp_path: Path) -> None:
     one, two, three = hosts
-    key = json.loads(one.run("user", "add", "ann", "--no-rights", "--json").stdout)
+    key = json.loads(one.run("user", "add", "ann", "--no-permissions", "--json").stdout)
     one.run("policy", "attach", "ClusterAdministrator", "--user", "ann")
     printed = one.run("certificate", "list")
     pin = re.search(r"trilith login \S+ --pin (\S+)", printed)[1]

@@ -33,7 +33,9 @@ def test_a_browser_shares_folders_and_objects_and_no_log_has_a_link(tmp_path) ->
             access = roles.access()
             keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
             run("bucket", "add", "photos")
-            keys["APP_SECRET"] = run("user", "add", "app", "--bucket", "photos", "--rights", "read,list")["secret_key"]
+            keys["APP_SECRET"] = run("user", "add", "app", "--bucket", "photos", "--permissions", "read,list")[
+                "secret_key"
+            ]
             (roles.config.path(roles.config.run) / "api-9.log").write_bytes(msgspec.json.encode(ALERT) + b"\n")
             url, pictures = (
                 f"http://{roles.config.api[0].operator_listen}",

@@ -46,7 +46,7 @@ def test_several_sets_and_pools(tmp_path):
     drives = drives_in(tmp_path)
     assert_readable(drives[::-2], facts_in(tmp_path))
     assert len(plan_users(Volume(drives, VARIABLES), "").keys) == 14
-    for some, reason in ((drives[:8], "2 pools"), (drives[8:], "2 pools"), (drives[4:], "set 1")):
+    for some, reason in ((drives[:8], "2 pools"), (drives[8:], "2 pools"), (drives[4:], "erasure set 1")):
         with pytest.raises(Refused, match=reason):
             Volume(some, VARIABLES)
 

@@ -98,7 +98,7 @@ def test_the_authority_cannot_certify_other_sites(tmp_path, first, name):
     public.issue(tmp_path, [first])
     assert public.issue(tmp_path, [name, "192.168.1.1"]) == [name]
     handshake(trusting(tmp_path), serving(tmp_path), "192.168.1.1")
-    with pytest.raises(Refused, match=f"--new-authority {name}"):
+    with pytest.raises(Refused, match=f"--new-ca {name}"):
         public.require_permitted(tmp_path, [name])
     public._certify(tmp_path, [public._general_name(name)])
     with pytest.raises(ssl.SSLCertVerificationError, match="permitted subtree violation"):

@@ -238,7 +238,7 @@ def test_an_invalid_address_is_refused(address: str, code: str) -> None:
             new_address(config, address)
         assert refused.value.code == code
         tcp = msgspec.structs.replace(config.member[0], listen="tcp:127.0.0.1:1")
-        with pytest.raises(Refused, match="name the port"):
+        with pytest.raises(Refused, match="specify a port"):
             new_address(msgspec.structs.replace(config, member=(tcp,)), "tcp:127.0.0.1:0")
 
 

@@ -340,8 +340,8 @@ def test_replacing_a_committed_entry_is_a_broken_invariant() -> None:
 @pytest.mark.parametrize(
     ("timings", "reason"),
     [
-        (Timings(heartbeat_s=0.2), "must rise"),
-        (Timings(election_timeout_max_s=0.5), "must rise"),
+        (Timings(heartbeat_s=0.2), "must be in increasing order"),
+        (Timings(election_timeout_max_s=0.5), "must be in increasing order"),
         (Timings(leader_fallback_s=0.1), "leader_fallback_s"),
     ],
 )

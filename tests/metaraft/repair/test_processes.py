@@ -39,7 +39,9 @@ async def test_a_lone_member_restarts_to_mend_a_row_and_names_the_recovery_when_
             processes.start(1)
             [after] = await until(client.status, equal_rows)
             assert after.set_hash == before.set_hash
-            assert f"mended itself from the mirror in {other}" in (said := after.mirror.mended.describe("meta-1"))
+            assert f"repaired its metadata from the mirror in {other}" in (
+                said := after.mirror.mended.describe("meta-1")
+            )
             assert said.endswith("no change was lost")
             assert said in processes.log(1)
         processes.signal(SIGTERM, 1)

@@ -134,4 +134,4 @@ async def test_a_crashed_member_serves_again_and_so_does_a_lone_one_with_damaged
             mislead(store_directory(config, config.member[0]))
             processes.start(1)
             await until(client.status, one_leader)
-            assert "mended itself from its journal (StoreRot" in processes.log(1)
+            assert "repaired its metadata from its journal (StoreRot" in processes.log(1)

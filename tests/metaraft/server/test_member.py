@@ -497,7 +497,7 @@ async def test_a_member_whose_map_is_full_says_so_and_catches_up_with_a_larger_o
                 assert await add_setting(client, f"s{number}", 60_000)
             members.config = msgspec.structs.replace(config, limits=msgspec.structs.replace(SMALL, map_bytes=1 << 19))
             await members.start(3)
-            await until(client.status, lambda found: "takes no changes" in (found[2].shortage or ""))
+            await until(client.status, lambda found: "accepts no more changes" in (found[2].shortage or ""))
             assert await add_setting(client, "more", 1)
             await members.stop(3)
             members.config = config

@@ -34,7 +34,7 @@ async def test_snapshots_are_taken_listed_compared_and_removed():
         assert [(one["key"], one["new"]) for one in found["differences"]] == [("deleted", None)]
         assert (await trilith("bucket", "diff", "photos", "2h", "2h")).stdout == "no differences\n"
 
-        assert "its newest: '2h'" in (await trilith("bucket", "diff", "photos", "monday", code=3)).stderr
+        assert "its newest snapshots are '2h'" in (await trilith("bucket", "diff", "photos", "monday", code=3)).stderr
         assert "bucket snapshots NAME" in (await trilith("bucket", "snapshot", "list", "photos", code=2)).stderr
         for label in ("", "..", "a/b"):
             assert (

@@ -59,5 +59,5 @@ def test_a_disk_is_found_by_the_name_of_its_node_also_if_it_was_adopted() -> Non
     config = Config(format=1, cluster_id="c", chunkd=(node,))
     info = SpaceInfo(1, 1, 0, (disk("old"), disk("gone", "removed"), disk("added")))
     assert [find_disk(info, name, config).node for name in ("new", "old", "added")] == ["old", "old", "added"]
-    with pytest.raises(Refused, match="called gone; there are: added, old"):
+    with pytest.raises(Refused, match="named gone; the disks are: added, old"):
         find_disk(info, "gone", config)

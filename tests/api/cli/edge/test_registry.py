@@ -53,7 +53,7 @@ async def test_a_token_works_until_its_edge_is_removed():
         await site.cluster.get("/objects/any")
         await refusal("InvalidEdgeToken", register.check(token.credential, deadline, fresh=False))
     for text in ("", "secret", added.stdout[:-20], f"x{added.stdout}"):
-        with pytest.raises(Refused, match="not a whole token"):
+        with pytest.raises(Refused, match="not a complete edge token"):
             parse_token(text)
 
 

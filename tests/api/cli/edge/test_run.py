@@ -26,8 +26,8 @@ TOKEN = Token("near", "secret", ("http://127.0.0.1:1",)).text()
     ("token", "options", "said"),
     [
         ("", [], "has no token"),
-        ("trilith-edge-1.cut", [], "not a whole token"),
-        (Token("a", "b", ("https://127.0.0.1:1",), "no PEM").text(), [], "certificates in the token"),
+        ("trilith-edge-1.cut", [], "not a complete edge token"),
+        (Token("a", "b", ("https://127.0.0.1:1",), "no PEM").text(), [], "certificates in the edge token"),
         (TOKEN, ["--size", "100"], "at least 1MiB"),
         (TOKEN, ["--s3-listen", "0.0.0.0"], "--insecure-listen"),
         (TOKEN, ["--origin", "127.0.0.1:1"], "is not http://HOST:PORT"),

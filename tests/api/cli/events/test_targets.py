@@ -11,7 +11,7 @@ from tests.api.core.events.notifications.site import running_site
 HOOK = "http://127.0.0.1:1/"
 
 REFUSED = [
-    (("x", "ftp://me:hunter2@host/"), "begins with one of"),
+    (("x", "ftp://me:hunter2@host/"), "must begin with one of"),
     (("x", "http://me:hunter2@/path"), "needs a host"),
     (("x", "http://me:hunter2@127.0.0.1:99999/"), "needs a host"),
     (("x", "http://a..b/"), "needs a host"),

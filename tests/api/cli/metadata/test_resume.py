@@ -55,7 +55,10 @@ async def test_lost_objects_need_a_choice_while_orphans_may_have_their_content(r
         for file in files:
             file.unlink()
         planned = await run(w.cluster, "--plan")
-        assert (planned.exit_code, "1 object or upload lacks content, which is on no disk" in planned.stderr) == (
+        assert (
+            planned.exit_code,
+            "1 object or upload has missing data, which is not on any disk" in planned.stderr,
+        ) == (
             0,
             True,
         )

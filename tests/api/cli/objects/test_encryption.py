@@ -45,7 +45,7 @@ async def test_each_mode_is_stored_shown_copied_and_fetched():
         assert "SSE-C" in (await trilith("stat", "default/a")).stdout
         await trilith("cp", "default/a", "default/b", "--source-customer-key", "hex", "--customer-key", "other")
         assert (await trilith("get", "default/b", "-", "--customer-key", "other")).stdout == "content" * 1000
-        assert "another key" in (await trilith("cat", "default/b", "--customer-key", "raw", code=4)).stderr
+        assert "different key" in (await trilith("cat", "default/b", "--customer-key", "raw", code=4)).stderr
         assert "32 bytes" in (await trilith("cat", "default/b", "--customer-key", "in/a", code=2)).stderr
 
 

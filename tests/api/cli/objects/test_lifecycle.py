@@ -55,7 +55,7 @@ def test_the_forms_of_a_file_mean_the_same(encoding):
         (JSON.replace('"a/"', '"a/", "Prefix": ""'), "'Prefix' 2 times"),
         (JSON.replace('"a/"', "null"), "Prefix is null"),
         (JSON.replace('"a/"', '"a/",'), "line 6"),
-        (JSON.replace("ü", "\\ud800"), "no valid lifecycle configuration"),
+        (JSON.replace("ü", "\\ud800"), "lifecycle configuration is not valid"),
         (dated(20300101), "'Date' must be like"),
         (dated("01/02/2030"), "'Date' must be like"),
         (

@@ -39,7 +39,7 @@ async def test_existing_objects_are_encrypted_by_one_command_and_their_progress_
             "    waiting: no\\nkey",
             "    1 failed, such as large: a chunk is lost",
         ]
-        note = "rewriting the bucket default: 0 % done, 2 versions left; it waits: 'no\\nkey'; 1 failed, such as "
+        note = "rewriting the bucket default: 0 % done, 2 versions left; it is blocked: 'no\\nkey'; 1 failed, such as "
         assert f"{note}'large: a chunk is lost'" == (await keyed.done("GET", "/status"))["findings"][0]["text"]
         metrics = (await keyed.operator("GET", "/metrics")).body.decode()
         assert "trilith_rewrite_left_versions 2" in metrics

@@ -48,7 +48,7 @@ async def test_cors_rules_are_set_from_json_and_xml(tmp_path: Path) -> None:
             ("{}", "missing required field `CORSRules`"),
             ('[{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"], "Max": 1}]', "unknown field `Max`"),
             ("GET", "neither XML nor the JSON"),
-            ("<CORSConfiguration/>", "there must be 1 to 100 rules"),
+            ("<CORSConfiguration/>", "a CORS configuration must have 1 to 100 rules"),
         ):
             file.write_text(text)
             assert message in (await trilith("cors", "set", "default", str(file), code=1)).stderr

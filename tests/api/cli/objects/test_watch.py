@@ -10,7 +10,7 @@ from tests.api.client.http_script import answering, error, scripted
 async def test_watch_switches_the_feed_on_and_prints_changes_from_any_point():
     async with commands() as (run, cluster):
         await run("mb", "box")
-        assert "--feed` switches it on" in (await run("watch", "box", "--since", "start", code=1)).stderr
+        assert "--feed` to enable the change feed" in (await run("watch", "box", "--since", "start", code=1)).stderr
         assert "switched the change feed on" in (await run("watch", "box", "--no-wait")).stderr
         for key in ("a/1", "b/%1B", "a/2"):
             await cluster.put(f"/buckets/box/objects/{key}", b"abc")

@@ -51,7 +51,7 @@ async def test_a_user_gets_rights_later_and_keeps_its_key(tmp_path):
             await user("cp", "photos/k", "-")
             await user("rm", "photos/k", code=4)
             await user("bucket", "add", "more", code=4)
-        assert "has the bucket 'bens'" in (await trilith("user", "set", "ben", *rights, code=1)).stderr
+        assert "its bucket 'bens'" in (await trilith("user", "set", "ben", *rights, code=1)).stderr
         await ben("ls", "bens")
         assert (await trilith("key", "ls", "ann")).stdout.split()[:2] == ["ann", ann.environment["AWS_ACCESS_KEY_ID"]]
         await trilith("key", "list", "nobody", code=3)
@@ -68,7 +68,7 @@ async def test_the_list_says_whom_a_stand_in_stands_for(tmp_path):
         await trio.to_thread.run_sync(create)
         await trilith("policy", "attach", "AmazonS3ReadOnlyAccess", "--user", name)
         shown = (await trilith("user", "ls")).stdout
-        assert shown.startswith(f"{name}  stand-in: what the directory gives {dn}; its attached policies  arn:")
+        assert shown.startswith(f"{name}  stand-in: what the directory grants to {dn}; its attached policies  arn:")
 
 
 @pytest.mark.exhaustive

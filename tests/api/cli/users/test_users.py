@@ -253,10 +253,10 @@ def test_a_warning_about_a_key_goes_to_standard_error() -> None:
     ],
 )
 def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) -> None:
-    with scripted(answering(204, headers="x-warning: ann keeps the rights of policy Wide\r\n")) as script:
+    with scripted(answering(204, headers="x-warning: ann keeps the permissions from policy Wide\r\n")) as script:
         done = run_on(script, "user", "set", "ann", *words.split())
     assert sent(script) == body
-    assert done.stderr == "warning: ann keeps the rights of policy Wide\n"
+    assert done.stderr == "warning: ann keeps the permissions from policy Wide\n"
 
 
 @pytest.mark.parametrize("command", ["add", "set", "key add"])

@@ -73,7 +73,7 @@ async def test_no_disk_is_drained_or_stopped_that_a_class_needs():
             return await why_needed(Admin(cluster.config, site.meta, cluster.apps.nodes), disk, 0)
 
         assert await why_not_drained(4) is None
-        assert "2 other disks take chunks" in await why_not_drained(1)
+        assert "2 other disks accept new chunks" in await why_not_drained(1)
         await site.commit(SetClassDisks("STANDARD_IA", ids({4, 5, 6})))
         assert "2+1 needs 3 disks" in await why_not_drained(4)
         assert await why_not_drained(1) is None

@@ -103,4 +103,4 @@ async def test_a_class_whose_disks_are_down_takes_no_writes_and_standard_does():
         refused = await site.cluster.call("PUT", f"{OBJECTS}/cold", SMALL, IA)
         assert (refused.status, refused.json["code"]) == (503, "TooFewDisks")
         await site.cluster.put(f"{OBJECTS}/hot", SMALL)
-        assert any("STANDARD_IA takes no writes" in reason for reason in (await site.status())["reasons"])
+        assert any("STANDARD_IA does not accept writes" in reason for reason in (await site.status())["reasons"])

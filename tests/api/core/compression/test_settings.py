@@ -54,7 +54,7 @@ async def test_a_bucket_is_added_with_all_its_settings_or_not_at_all():
 async def test_the_plan_of_a_new_bucket_refuses_the_names_and_schemes_that_the_command_refuses():
     async with running_cluster() as cluster:
         for line, error in (
-            ("new --coded 12+4", "can carry"),
+            ("new --coded 12+4", "can support"),
             ("new --copies 9", "copies is 9"),
             ("N_w", "InvalidBucketName"),
             ("new --coded 2+1", ""),
@@ -79,7 +79,7 @@ async def test_new_buckets_compress_by_a_default_that_waits_for_its_level(level,
         answer = await cluster.call("PUT", "/buckets/logs/compression", b'{"compress": true}')
         assert answer.status == (200 if level == 4 else 501)
         status = await Compressing(cluster).operator("GET", "/status")
-        assert (b"below feature level 4 do not compress" in status.body) == (level == 3)
+        assert (b"below feature level 4 are not compressed" in status.body) == (level == 3)
 
 
 async def test_encrypted_and_preserved_objects_need_further_rights():

@@ -194,7 +194,9 @@ async def test_a_bucket_whose_subscription_blocks_gets_503_at_the_cap_and_loses_
             await until(consumer.feeds, lambda feeds: feeds[0].feed.full)
             refused(await consumer.cluster.call("PUT", "/objects/late", b""), 503, "FeedFull")
         status = (await consumer.cluster.call("GET", "/status", app=consumer.cluster.apps.operator)).json
-        assert "the bucket default refuses changes: its feed is full, and a target lags" in "".join(status["reasons"])
+        assert "the bucket default rejects writes: its change feed is full, because a target is behind" in "".join(
+            status["reasons"]
+        )
         async with consumer.steward(cap=1000):
             await until(consumer.feeds, lambda feeds: not feeds[0].feed.full and feeds[0].stored.bytes <= 1000)
             await consumer.put("late")

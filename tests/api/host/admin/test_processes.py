@@ -52,7 +52,7 @@ async def test_a_node_is_stopped_started_and_restarted(tmp_path: Path) -> None:
             assert (await run("start", "chunk-1")).stdout == "chunk-1 runs\n"
             first = made.children[1].process
             assert "is already running" in (await run("start", "chunk-1")).stderr
-            assert (await run("restart", "chunk-1", "--force")).stdout == "chunk-1 runs again\n"
+            assert (await run("restart", "chunk-1", "--force")).stdout == "chunk-1 is running again\n"
             assert made.children[1].process is not first
             assert states()["chunk-1"] == "running"
 

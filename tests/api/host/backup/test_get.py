@@ -364,6 +364,9 @@ async def test_the_operator_port_opens_only_recorded_destinations(tmp_path):
         assert (await post("get", BackupGet(str(site.folder), listed.run, "default", "in/"), Extracted)).restored == 1
         await site.assert_readable("in/a")
         site.folder.rename(tmp_path / "other")
-        for folder, refusal in ((site.folder, "console of that host"), (tmp_path / "other", "has no full backup")):
+        for folder, refusal in (
+            (site.folder, "console of that host"),
+            (tmp_path / "other", "no record of a full backup"),
+        ):
             with pytest.raises(Refused, match=refusal):
                 await post("ls", BackupLs(str(folder)), BackupListing)

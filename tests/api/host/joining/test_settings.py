@@ -59,7 +59,7 @@ def test_only_a_changed_file_needs_room_on_the_drive(tmp_path):
         ("[s3", "not TOML"),
         ('cluster_id = "other"', "shared settings are"),
         ("[s3]\ntrusted_proxy = []", "did you mean 'trusted_proxies'"),
-        ('[s3]\ntrusted_proxies = ["ingress"]', "no address or network"),
+        ('[s3]\ntrusted_proxies = ["ingress"]', "not an IP address or a network"),
     ],
 )
 def test_a_wrong_file_is_named_and_changes_nothing(tmp_path, text, says):

@@ -201,7 +201,7 @@ def test_a_disk_that_goes_after_the_report_is_named_and_makes_the_recovery_incom
         Layout(third).chunk((1, chunk_id(key))).touch()
     recover(tmp_path, "--disk", third, "--plan", code=0)
     monkeypatch.setattr(command, "confirm", lambda: [file.unlink() for file in third.glob("format*")])
-    assert f"{third} has gone" in recover(tmp_path, "--disk", third, code=8).stderr
+    assert f"{third} has disappeared" in recover(tmp_path, "--disk", third, code=8).stderr
 
 
 @pytest.mark.slow

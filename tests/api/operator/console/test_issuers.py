@@ -90,9 +90,9 @@ async def test_400_groups_may_come_from_the_token_or_from_user_info(issuer) -> N
         issuer.user_info["sub"] = "18"
         message = refused(await sign_in(ann, issuer), 403, "AccessDenied")["message"]
         assert "the claim groups is missing" in message
-        assert message.endswith("its response is about another user")
+        assert message.endswith("the UserInfo response is about another user")
         issuer.claims["groups"] = groups * 4
-        assert "at most 100000 are possible" in failure(await sign_in(ann, issuer))
+        assert "the maximum is 100000" in failure(await sign_in(ann, issuer))
 
 
 async def test_a_refusal_names_the_claim_that_a_role_lacks(issuer) -> None:
@@ -143,7 +143,7 @@ def test_the_claims_of_user_info_are_bound_to_their_token() -> None:
     sealed = seal_claims(sealer, "token", claims)
     assert open_claims(sealer, "token", sealed) == claims
     for token, given in (("other", sealed), ("token", ""), ("token", "ä")):
-        with pytest.raises(Refused, match="only the console"):
+        with pytest.raises(Refused, match="only the web console"):
             open_claims(sealer, token, given)
 
 
@@ -208,7 +208,7 @@ async def test_a_misconfigured_issuer_is_named_before_the_browser_leaves(issuer)
     async with cluster_with(issuer) as cluster:
         ann, right, body = Person(cluster), issuer.discovery, {"issuer": issuer.url, "page": PAGE}
         for change, text in (
-            ({"issuer": issuer.url.rstrip("/")}, "is that of the issuer"),
+            ({"issuer": issuer.url.rstrip("/")}, "belongs to a different issuer"),
             ({"authorization_endpoint": "javascript:alert(1)"}, "authorization_endpoint"),
             ({"end_session_endpoint": "javascript:alert(1)"}, "end_session_endpoint"),
             ({"token_endpoint": ""}, "token_endpoint"),

@@ -40,9 +40,9 @@ IMPOSSIBLE = {
     '[user.bob]\nrights = { fotos = ["read"] }': "fotos",
     '[user.carl]\nquota = "1G"': "user.carl.quota: ",
     '[key.short]\nuser = "app"\nsecret = "sesame"': "8 to 128",
-    '[key.unlimited]\nuser = "app"\nsecret = "open-sesame"\nrights = {}': "rights need buckets",
+    '[key.unlimited]\nuser = "app"\nsecret = "open-sesame"\nrights = {}': "specify at least one bucket",
     """[policy.twice]\ndocument = '{"Statement": [], "Statement": []}'""": "given twice",
-    '[target.ftp]\nurl = "ftp://ann:sesame@127.0.0.1"': "URL begins with",
+    '[target.ftp]\nurl = "ftp://ann:sesame@127.0.0.1"': "URL must begin with",
 }
 
 

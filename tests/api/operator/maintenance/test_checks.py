@@ -71,7 +71,7 @@ async def test_a_check_outlives_its_connection_and_the_command_gets_its_result(m
     monkeypatch.setattr(check_command, "POLL_S", 0)
     async with commands() as (trilith, cluster), served(cluster, operator=True) as port:
         check = partial(trilith, "check", "--endpoint", port.endpoint)
-        assert "keeps no check" in (await check("--latest", code=1)).stderr
+        assert "has no check result" in (await check("--latest", code=1)).stderr
         assert (await check(code=8)).stdout == (await check("--latest", code=8)).stdout == "lost\n"
         assert starts.read_text() == "\n"
         await check(code=8)  # never the result of an earlier check

@@ -21,7 +21,7 @@ async def test_the_state_of_a_member_is_shown_with_reason_and_remedy(monkeypatch
         fields.update(catch_up=CatchUp("log", 12_000))
         await cluster.shows("degraded", 0, "from the log, and has 12,000 entries left")
         fields.update(catch_up=CatchUp("copy", 5, 1, GIB, 4 * GIB, "no room"))
-        await cluster.shows("degraded", 0, "from meta-1, and has 25 %", "failed: no room")
+        await cluster.shows("degraded", 0, "from meta-1, and has received 25 %", "failed: no room")
         fields.update(catch_up=CatchUp("check", 5, 1, GIB, 2 * GIB))
         await cluster.shows("degraded", 0, "is verifying the 2.0 GiB", "is at 50 %")
 
@@ -31,4 +31,4 @@ async def test_a_running_copy_is_shown_with_its_progress(monkeypatch):
     monkeypatch.setattr("tests.metaraft.memory_member.MemberStatus", partial(MemberStatus, copies=copies))
     async with watched() as cluster:
         found = [one["text"] for one in (await cluster.facts())["findings"] if one["severity"] == "fact"]
-        assert "meta-1 is making a copy of the metadata for a backup or a check, and is at 43 %" in found
+        assert "meta-1 is making a copy of the metadata for a backup or a check (43 % done)" in found

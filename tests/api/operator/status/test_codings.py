@@ -20,7 +20,7 @@ async def test_the_status_shows_room_protection_and_what_cannot_be_read():
     async with watched() as seen:
         await seen.commit(SetScheme("default", Coded(2, 1)))
         await seen.shows(
-            "ok", 0, "for new objects coded 2+1, which take 1.5 times their size", "the loss of any one disk"
+            "ok", 0, "for new objects erasure-coded 2+1, which take 1.5 times their size", "the loss of any one disk"
         )
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
         assert "survive" not in await seen.shows(
@@ -47,7 +47,7 @@ async def test_a_former_coding_is_shown_until_its_objects_are_rewritten():
             "objects that still have erasure coding 2+1 survive",
             "previous protection until they are rewritten: default",
         )
-        assert "for new objects coded" not in await seen.shows("ok", 0, *texts)
+        assert "for new objects erasure-coded" not in await seen.shows("ok", 0, *texts)
         await seen.commit(ChangeDisk(disk_id(1), weight=0))
         await seen.shows("degraded", 0, "too few disks for objects that are waiting to be rewritten: 2+1 needs")
 
@@ -57,4 +57,4 @@ def test_less_room_for_coded_objects_than_for_copies_is_explained(coded_bytes):
     codings = [CodingFacts(2, 2, 1, carried=True, usable_bytes=coded_bytes)]
     facts = MagicMock(capacity=None, growth=None, usable_bytes=1000, copies=3, codings=codings)
     _, line = islice(_layout(facts), 2)
-    assert line.endswith("but need room on 4 disks at once") == (coded_bytes < 1000)
+    assert line.endswith("but need free space on 4 disks at the same time") == (coded_bytes < 1000)

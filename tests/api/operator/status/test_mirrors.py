@@ -40,7 +40,7 @@ async def test_a_mirror_on_the_own_drive_promises_no_more_than_it_keeps_and_a_me
         _, shown = await until(
             lambda: w.status("--all"), lambda shown: "only a backup survives the loss of that drive" in shown[1]
         )
-        assert "meta-1 mended itself from its journal (a bad row); no change was lost; check its drive" in shown
+        assert "meta-1 repaired its metadata from its journal (a bad row); no change was lost; check its drive" in shown
 
 
 async def test_a_mirror_is_shown_and_so_is_its_hanging_drive(monkeypatch):

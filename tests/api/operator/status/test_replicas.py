@@ -118,7 +118,7 @@ async def test_the_status_is_not_ok_during_a_search_or_after_an_incomplete_count
 async def test_the_status_shows_a_count_while_it_runs():
     async with watched() as w:
         await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, checked=700, made=3)))
-        await w.shows("ok", 0, "counting replicas: 3 made, 700 chunks checked so far")
+        await w.shows("ok", 0, "scanning replicas: 3 created, 700 chunks checked so far")
         await w.commit(ReportRepair(RepairProgress(b"", "counting", 0, 0, checked=900, chunks=900)))
         await until(w.status, lambda shown: "counting" not in shown[1])
 
@@ -141,7 +141,9 @@ async def test_the_backlog_is_unknown_once_a_repair_has_outrun_its_estimate():
             await progress.note_made(sizes)
             progress.change(step="restoring", changed_ms=1000)
             await w.commit(ReportRepair(progress.now))
-            await w.shows("degraded", 8, f"restoring replicas: {len(sizes)} made, the rest unknown, {sum(sizes)} B/s\n")
+            await w.shows(
+                "degraded", 8, f"restoring replicas: {len(sizes)} created, remaining amount unknown, {sum(sizes)} B/s\n"
+            )
             facts = await w.facts()
             assert facts["repair"]["seconds_left"] is None
             assert "repair" not in [one["work"] for one in facts["backlogs"]]

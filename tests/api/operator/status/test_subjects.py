@@ -464,7 +464,7 @@ async def the_public_url_is_one_of_three_hosts(patch):
         yield w
 
 
-@breaks("ldap", "cannot read its ldap.bind_password_file", "ldap test")
+@breaks("ldap", "cannot read the file in ldap.bind_password_file", "ldap test")
 async def a_host_lacks_the_password_for_the_directory(_patch):
     ldap = LdapConfig(urls=("ldaps://127.0.0.1",), bind_password_file="missing", policies={"cn=a": ("typo",)})
     async with watched(ldap=ldap) as w:

@@ -81,7 +81,7 @@ async def test_only_proven_and_allowed_requests_use_a_limit_which_status_and_met
             assert (await read(key)).status == status
         response = await until(read, lambda found: found.status != 200)
         assert refused(response, 503, "SlowDown")["limit"] == {"requests_per_s": 1}
-        text = f"the rate limit of {kind} {name} refuses requests".encode()
+        text = f"the rate limit of {kind} {name} is rejecting requests".encode()
         await until(lambda: operator(cluster, "GET", "/status"), lambda found: text in found.body)
         line = f'rate_limit_refused_total{{kind="{kind}",limit="requests_per_s",name="{name}",process="api-1"}} 1.0'
         assert line.encode() in (await operator(cluster, "GET", "/metrics")).body

@@ -26,7 +26,7 @@ def test_a_disk_is_not_stopped_if_coded_objects_could_not_be_read(tmp_path, down
     facts = three_hosts(*down)
     assert process._outage(config(tmp_path), "chunk-1", facts) is None
     facts.codings = [CodingFacts(4, 2, 1, True, None)]
-    why = "without chunk-1, chunk-2, chunk-4, some objects coded 4+2 could not be read"
+    why = "without chunk-1, chunk-2, chunk-4, some objects with erasure coding 4+2 could not be read"
     assert process._outage(config(tmp_path), "chunk-1", facts) == (why if is_refused else None)
 
 
@@ -44,7 +44,7 @@ async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(t
         assert await why_needed(admin_of(o), first, 0) is None
         assert await why_needed(admin_of(o), second, 0) == (
             "bucket bucket would lose its protection: 4+2 needs 6 disks, at most 2 of them in a zone; "
-            "6 disks in 3 zones can carry 2+1, 2+2 to 3+2, 3+3"
+            "6 disks in 3 zones can support 2+1, 2+2 to 3+2, 3+3"
         )
         assert await loses_coding(admin_of(o), disks, msgspec.structs.replace(second, zone=first.zone))
         assert not await loses_coding(admin_of(o), disks, msgspec.structs.replace(first, zone=second.zone))
